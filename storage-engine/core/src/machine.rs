@@ -4,6 +4,7 @@ mod commands;
 mod dirty;
 mod links;
 mod lost;
+mod repair;
 mod stalls;
 mod ticks;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, Term};
 use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessage, RepairRefusal};
+use cairn_format::superblock::Superblock;
 
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
@@ -20,8 +22,6 @@ use crate::disk::beats::DISKS;
 use crate::disk::grants::GRANTS;
 use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
-use crate::disk::repair::Consumer;
-use crate::disk::repair::ask::Loss;
 use crate::disk::space::anchors::Anchors;
 use crate::disk::space::status::Teller;
 use crate::disk::{Origin, ReadPurpose, Shared};
@@ -36,9 +36,12 @@ use crate::log::{LogWrite, Ticket};
 use crate::maintenance::checkpoint::{Checkpoints, Replicas};
 use crate::maintenance::collect::Collector;
 use crate::maintenance::flatten::Flattener;
+use crate::maintenance::lost::LostReview;
 use crate::maintenance::merge::Merger;
 use crate::maintenance::revert::Reverter;
 use crate::maintenance::scrub::Scrub;
+use crate::maintenance::scrub::superblocks::SuperblockScrub;
+use crate::maintenance::scrub::verify::Verifier;
 use crate::map::BlockMap;
 use crate::memory::{Heap, Memory};
 use crate::mutation::{Seeded, mutated};
@@ -77,6 +80,8 @@ struct Running {
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
     scrub: Scrub,
+    verifier: Verifier,
+    lost_review: LostReview,
     merger: Merger,
     flattener: Flattener,
     reverter: Reverter,
@@ -111,6 +116,7 @@ pub struct Core {
     config: CoreConfig,
     seeded: Seeded,
     memory: Arc<dyn Memory>,
+    superblock: Option<Superblock>,
     phase: Phase,
 }
 
@@ -121,6 +127,7 @@ impl Core {
             config,
             seeded: Seeded::default(),
             memory: Arc::new(Heap),
+            superblock: None,
             phase: Phase::New,
         }
     }
@@ -132,6 +139,7 @@ impl Core {
             config,
             seeded: Seeded::with(mutation),
             memory: Arc::new(Heap),
+            superblock: None,
             phase: Phase::New,
         }
     }
@@ -139,6 +147,11 @@ impl Core {
     /// Where to make payloads, from before the start on.
     pub fn use_memory(&mut self, memory: Arc<dyn Memory>) {
         self.memory = memory;
+    }
+
+    /// The disk's superblock, to be scrubbed and rewritten. Only for the core of its first region, and before the start.
+    pub const fn scrub_superblock(&mut self, superblock: Superblock) {
+        self.superblock = Some(superblock);
     }
 
     /// Starts recovery.
@@ -320,6 +333,7 @@ impl Core {
         match finished.map(|ready| Running::new(&self.config, now, ready)) {
             Ok(mut running) => {
                 running.shared.memory = Arc::clone(&self.memory);
+                running.scrub.superblocks = SuperblockScrub::new(self.superblock, now);
                 let opening = running.opening.as_ref().filter(|_| self.config.limits.asks_to_open);
                 if let Some(incarnation) = opening.map(|(summary, _)| summary.incarnation) {
                     effects.push(Report::AsksToOpen { incarnation }.into());
@@ -369,6 +383,8 @@ impl Running {
             created: BTreeMap::new(),
             hand_over: None,
             scrub: Scrub::new(config.limits.scrub, now),
+            verifier: Verifier::default(),
+            lost_review: LostReview::default(),
             merger: ready.merger,
             reverter: Reverter::default(),
             flattener: Flattener::new(now),
@@ -569,16 +585,7 @@ impl Running {
             } else if let Some(read) = self.shared.next_background_read() {
                 self.read_map(read);
             } else if let Some(ended) = self.shared.repairs.take_ended() {
-                if let Consumer::Scrub { serial } = ended.consumer {
-                    self.scrub
-                        .repaired(&mut self.shared, &self.groups, serial, &ended.outcome);
-                    continue;
-                }
-                let waiting = ended.waiting();
-                if let Some(group) = self.groups.get_mut(&waiting) {
-                    self.dirty.insert(waiting);
-                    group.repaired(&mut self.shared, ended.consumer, ended.outcome);
-                }
+                self.repair_ended(ended);
             } else {
                 return;
             }
@@ -597,6 +604,7 @@ impl Running {
             self.tick_lost();
             self.tick_links();
             self.shared.tick_repairs();
+            self.scrub.superblocks.tick(&mut self.shared);
             let groups = &self.groups;
             self.shared
                 .catch_up
@@ -654,7 +662,7 @@ impl Running {
             return;
         }
         let Some(writing) = self.writing.remove(&io) else {
-            return;
+            return self.scrub.superblocks.written(&mut self.shared, io);
         };
         self.shared.measured(Stage::Disk, writing.since);
         let Some(records) = self.shared.log.completed(io) else {
@@ -693,7 +701,7 @@ impl Running {
             return gateway.end_direct_run(shared, request, run, result.ok());
         }
         if let ReadPurpose::Scrub { serial, .. } = purpose {
-            return self.scrub.read(shared, &self.groups, serial, result);
+            return self.scrub_read(serial, &result);
         }
         if let ReadPurpose::Collect(read) = purpose {
             return self.collector.read(shared, &mut self.groups, read, result);
@@ -701,7 +709,9 @@ impl Running {
         if let ReadPurpose::DiscardedPages { serial } = purpose {
             return shared.discarded_read(serial, result);
         }
-        let Some(number) = purpose.group() else { return };
+        let Some(number) = purpose.group() else {
+            return self.scrub.superblocks.read(shared, &result);
+        };
         let Some(group) = self.groups.get_mut(&number) else {
             return;
         };
@@ -725,6 +735,7 @@ impl Running {
             ReadPurpose::Direct { .. }
             | ReadPurpose::DirectRun { .. }
             | ReadPurpose::Scrub { .. }
+            | ReadPurpose::Superblock
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
             // After a failed lookup, the normal path needs the leaf, which a part of its page cannot give.
@@ -788,18 +799,6 @@ impl Running {
         self.dirty.extend(self.shared.pager.take_waiting());
     }
 
-    /// Asks for blocks that a read has not found on the disk: the other replicas of their volume, which may be a base of the one
-    /// that is read.
-    fn find_lost(&mut self, loss: &Loss, reader: GroupId, read: u64, piece: usize) {
-        if let Some(home) = self.groups.get(&loss.group) {
-            return home.find_lost(&mut self.shared, loss, Consumer::Read { reader, read, piece });
-        }
-        let unanswered = crate::disk::repair::RepairOutcome::Unanswered;
-        self.for_peer(reader, |group, shared| {
-            group.piece_repaired(shared, read, piece, unanswered);
-        });
-    }
-
     /// Drives every group that changed.
     fn drive(&mut self) {
         if self.opening.is_none() {
@@ -858,7 +857,9 @@ impl Running {
                 .step(&mut self.shared, &mut replicas, self.lost.is_empty());
             self.collector.step(&mut self.shared, &mut self.groups);
             self.shared.release_dead(|blocks| self.collector.forget_blocks(blocks));
-            self.scrub.step(&mut self.shared, &self.groups);
+            self.scrub.step(&mut self.shared, &self.groups, self.lost.len());
+            self.verifier.step(&mut self.shared, &self.groups);
+            self.lost_review.step(&mut self.shared, &self.groups);
             self.shared.request_postponed(&self.groups, false);
             self.shared.read_discarded();
         }
@@ -953,6 +954,7 @@ impl Running {
         let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
         let own = [
             self.scrub.next_deadline(),
+            self.verifier.next_deadline(),
             self.checkpoints.next_deadline(),
             self.shared.discarded.next_deadline(),
             self.merger.next_deadline(),

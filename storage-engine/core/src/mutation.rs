@@ -353,6 +353,33 @@ mutations! {
     ScrubIgnoresClients, "scrub-ignores-clients":
         "A scrub keeps its rate whatever its reads cost.";
         caught by "a database's IOPS on hard disks, before and during a scrub".
+    LossStopsCopies, "loss-stops-copies":
+        "A block that no replica has is never sent, so its follower waits for it.";
+        caught by "waiting for the replicas to level, after the last copy of a missed block is corrupted".
+    LossPinsSegment, "loss-pins-segment":
+        "Garbage collection leaves a lost block where it is.";
+        caught by "overwriting a nearly full disk that has a lost block in many segments".
+    LossNotStored, "loss-not-stored":
+        "A checkpoint leaves the list of lost blocks out.";
+        caught by "comparing the list with the model after a restart".
+    LossNeverRetried, "loss-never-retried":
+        "A listed block is not requested again when a member with an intact copy returns.";
+        caught by "comparing the list with the model, before anything reads the block".
+    PlaceholderNotListed, "placeholder-not-listed":
+        "A replica that receives a placeholder does not list its block.";
+        caught by "comparing the list of a rebuilt replica with the model, before any scrub".
+    PlaceholderTakenForTorn, "placeholder-taken-for-torn":
+        "Recovery takes a placeholder in the last frames for a torn write.";
+        caught by "a power cut just after a placeholder was acknowledged".
+    ScrubSkipsPages, "scrub-skips-pages":
+        "A scrub does not read the pages of leaves that are in memory.";
+        caught by "a restart after a clean scrub of a disk with a corrupt page".
+    ScrubSkipsUnused, "scrub-skips-unused":
+        "A scrub does not read the headers of segments outside the log, or the space where the log would go on.";
+        caught by "a restart after a clean scrub of a disk with an unreadable segment header".
+    ScrubSkipsAnchors, "scrub-skips-anchors":
+        "A scrub does not read the anchors.";
+        caught by "a restart after a clean scrub of a disk with both anchors corrupt".
 }
 
 #[cfg(test)]

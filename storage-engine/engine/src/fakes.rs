@@ -249,6 +249,7 @@ impl State {
                 let leader: Option<ReplicaId> = self.leader(group).map(|leader| leader.replica);
                 let matched = membership.all().map(|member| (member.replica, LogIndex(1)));
                 GroupStatus {
+                    lost: cairn_core::event::LostBlocks::default(),
                     base: None,
                     filled_blocks: 0,
                     matched: matched.collect(),

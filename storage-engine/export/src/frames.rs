@@ -10,9 +10,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cairn_format::checksum::crc32c;
 use cairn_format::entry::BlockCrcs;
 use cairn_format::frame::{Frame, FrameInfo, FrameRecord};
+use cairn_format::lost::is_as_written;
 
 use crate::segments::{LogSegment, Segments};
 use crate::source::{NewerFormat, Source, Window};
@@ -159,7 +159,7 @@ impl Walk<'_> {
             };
             let blocks: Vec<Option<Bytes>> = self.source.read_each(payload_block(frame, offset), crcs.len());
             let mut pairs = blocks.iter().zip(crcs);
-            pairs.any(|(block, crc)| block.as_ref().is_some_and(|block| crc32c(block) != crc))
+            pairs.any(|(block, crc)| block.as_ref().is_some_and(|block| !is_as_written(block, crc)))
         })
     }
 }

@@ -489,7 +489,7 @@ impl<'a> BlockCrcs<'a> {
     }
 
     /// Each checksum in order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = u32> + use<'a> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = u32> + Clone + use<'a> {
         self.encoded
             .chunks_exact(4)
             .map(|crc| u32::from_le_bytes([crc[0], crc[1], crc[2], crc[3]]))
@@ -498,6 +498,11 @@ impl<'a> BlockCrcs<'a> {
     /// Checks a payload against them.
     pub fn verify(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
         checksum::verify_with(payload, self.iter())
+    }
+
+    /// The same for payload from another replica, which may have [placeholders](crate::lost).
+    pub fn verify_copy(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
+        crate::lost::verify_copy(payload, self.iter())
     }
 }
 

@@ -14,6 +14,7 @@ pub mod entry;
 pub mod error;
 pub mod frame;
 pub mod listing;
+pub mod lost;
 pub mod member;
 pub mod moved;
 pub mod page;

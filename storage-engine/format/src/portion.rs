@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use cairn_api::ids::LogIndex;
 use cairn_api::units::Lba;
 
-use crate::checksum::{self, BlockMismatch};
+use crate::checksum::BlockMismatch;
 use crate::entry::{ENTRY_BLOCKS_MAX, LBA_END_MAX};
 use crate::error::FormatError;
 use crate::wire::Reader;
@@ -100,7 +100,7 @@ impl Portion {
     /// Checks the data that came with it.
     pub fn verify(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
         let crcs: Vec<u32> = self.crcs().collect();
-        checksum::verify(payload, &crcs)
+        crate::lost::verify_copy(payload, crcs.iter().copied())
     }
 
     /// Whether it keeps to its bounds.

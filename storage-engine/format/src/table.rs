@@ -12,6 +12,7 @@ use crate::counts::{Counts, RANGE_BYTES};
 use crate::directory::Directory;
 use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
+use crate::lost::{self, LostReplica};
 use crate::member::{MEMBERS_MAX, Member};
 use crate::page::{LeafKey, U48_END};
 use crate::reservations;
@@ -28,6 +29,8 @@ const VERSION_WITH_CUTS: u16 = 2;
 const VERSION_WITH_DIRECTORY: u16 = 3;
 /// In any version: the list of replicas that are [catching up](crate::transfer) follows the flags.
 const FLAG_CATCHING_UP: u16 = 1;
+/// In any version: the list of [lost blocks](crate::lost) follows that one. Earlier releases refuse it.
+const FLAG_LOST: u16 = 2;
 /// In the place of a group's count of snapshots: its reservations come first.
 const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
 /// Before that count, if the group has a recovery point or a revert. Earlier releases refuse it, instead of misreading those.
@@ -49,6 +52,8 @@ pub struct Table {
     pub groups: Vec<TableGroup>,
     /// Those among them that receive a state or wait for one, in the same order.
     pub catching_up: Vec<CatchingUp>,
+    /// Those among them that have lost blocks, in the same order.
+    pub lost: Vec<LostReplica>,
     /// The number under which each group was last dropped.
     pub dropped: Vec<(GroupId, ReplicaId)>,
     /// Where each leaf of each map is, unless there is a directory.
@@ -211,12 +216,16 @@ impl Table {
             None => VERSION,
         };
         buffer.put_u16_le(version);
-        if self.catching_up.is_empty() {
-            buffer.put_u16_le(0);
-        } else {
-            buffer.put_u16_le(FLAG_CATCHING_UP);
+        buffer.put_u16_le(
+            FLAG_CATCHING_UP * u16::from(!self.catching_up.is_empty()) + FLAG_LOST * u16::from(!self.lost.is_empty()),
+        );
+        if !self.catching_up.is_empty() {
             put_count(buffer, self.catching_up.len());
             self.catching_up.iter().for_each(|own| own.encode_into(buffer));
+        }
+        if !self.lost.is_empty() {
+            put_count(buffer, self.lost.len());
+            self.lost.iter().for_each(|own| own.encode_into(buffer));
         }
         buffer.put_u64_le(self.next_sequence);
         put_count(buffer, self.groups.len());
@@ -281,7 +290,7 @@ impl Table {
         let earlier: Option<u16> = [VERSION, VERSION_WITH_CUTS].into_iter().find(is_found);
         let version: u16 = earlier.unwrap_or(VERSION_WITH_DIRECTORY);
         reader.version(version)?;
-        let catching_up: Vec<CatchingUp> = take_catching_up(reader)?;
+        let (catching_up, lost): (Vec<CatchingUp>, Vec<LostReplica>) = take_flagged(reader)?;
         let next_sequence = reader.u64("sequence")?;
         let groups = take_list(reader, "group count", 100, |reader| {
             let mut group: TableGroup = TableGroup::take(reader, bytes)?;
@@ -311,6 +320,7 @@ impl Table {
         Ok(Self {
             groups,
             catching_up,
+            lost,
             dropped,
             freed: marker
                 .map(|place| free.drain(place..).skip(1).collect())
@@ -325,16 +335,34 @@ impl Table {
     }
 }
 
-/// The flags, and the list that they announce.
-fn take_catching_up(reader: &mut Reader<'_>) -> Result<Vec<CatchingUp>, FormatError> {
-    const FIELD: &str = "count of replicas that catch up";
-    match reader.u16("flags")? {
-        0 => Ok(Vec::new()),
-        FLAG_CATCHING_UP => match take_list(reader, FIELD, CATCHING_UP_BYTES_MIN, CatchingUp::take)? {
-            list if list.is_empty() => Err(reader.out_of_range(FIELD, 0, "at least 1 with its flag")),
-            list => Ok(list),
-        },
-        found => Err(reader.unknown("flags", found.into(), "1 replicas catch up")),
+/// The flags, and the lists that they announce.
+fn take_flagged(reader: &mut Reader<'_>) -> Result<(Vec<CatchingUp>, Vec<LostReplica>), FormatError> {
+    let flags: u16 = reader.u16("flags")?;
+    if flags & !(FLAG_CATCHING_UP | FLAG_LOST) != 0 {
+        return Err(reader.unknown("flags", flags.into(), "1 replicas catch up, 2 lost blocks"));
+    }
+    let (mut catching_up, mut lost): (Vec<CatchingUp>, Vec<LostReplica>) = Default::default();
+    if flags & FLAG_CATCHING_UP != 0 {
+        let field: &str = "count of replicas that catch up";
+        catching_up = take_some(reader, field, CATCHING_UP_BYTES_MIN, CatchingUp::take)?;
+    }
+    if flags & FLAG_LOST != 0 {
+        let field: &str = "count of replicas with lost blocks";
+        lost = take_some(reader, field, lost::REPLICA_BYTES_MIN, LostReplica::take)?;
+    }
+    Ok((catching_up, lost))
+}
+
+/// A list that a flag announces, and that is therefore not empty.
+fn take_some<T>(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+    bytes_min: usize,
+    take: impl FnMut(&mut Reader<'_>) -> Result<T, FormatError>,
+) -> Result<Vec<T>, FormatError> {
+    match take_list(reader, field, bytes_min, take)? {
+        list if list.is_empty() => Err(reader.out_of_range(field, 0, "at least 1 with its flag")),
+        list => Ok(list),
     }
 }
 

@@ -24,6 +24,7 @@ fn members(numbers: &[u8]) -> Vec<Member> {
 fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
     let all = Membership::of(&members(&[voters, learners].concat()));
     GroupStatus {
+        lost: cairn_core::event::LostBlocks::default(),
         spec: GroupSpec {
             base: None,
             group: GroupId::META,

@@ -30,6 +30,8 @@ pub(super) struct Link {
     gateways: VecDeque<GroupId>,
     /// The peer has announced that it serves state transfers as streams.
     pub(super) serves_streams: bool,
+    /// The peer has announced that it takes placeholders of lost blocks.
+    pub(super) takes_placeholders: bool,
 }
 
 /// Whose turn it is at a link.

@@ -133,6 +133,8 @@ pub(crate) enum ReadPurpose {
     RepairProbe { group: GroupId, job: u64, place: usize },
     /// Blocks that are read to find damage, by the number of the read.
     Scrub { group: GroupId, serial: u64 },
+    /// A copy of the superblock, to find damage.
+    Superblock,
     /// A stretch of a segment that is being emptied.
     Collect(CollectionRead),
     /// A leaf of a map that is evicted.
@@ -213,7 +215,7 @@ impl ReadPurpose {
     /// Whose blocks it is about; `None` for those of all groups.
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
-            Self::Collect(_) | Self::DiscardedPages { .. } => return None,
+            Self::Collect(_) | Self::DiscardedPages { .. } | Self::Superblock => return None,
             Self::Page(page) => page.group(),
             Self::Lookup { lookup, .. } => lookup.page.group(),
             Self::BlockRead { group, .. }

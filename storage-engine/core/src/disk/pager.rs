@@ -88,7 +88,7 @@ pub(crate) struct PageRead {
 }
 
 impl PageRead {
-    const fn new(key: LeafKey, place: PagePlace) -> Self {
+    pub(crate) const fn new(key: LeafKey, place: PagePlace) -> Self {
         let tried = 0;
         Self { key, place, tried }
     }
@@ -112,6 +112,11 @@ impl PageRead {
         let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
         LeafPage::checksum_in(bytes).filter(|crc| *crc == self.place.crc)?;
         EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)
+    }
+
+    /// Whether what was read has the page intact.
+    pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
+        self.open(bytes).is_some()
     }
 
     fn decode(&self, bytes: &Bytes) -> Option<Leaf> {

@@ -9,6 +9,7 @@ mod decryption;
 mod handing;
 mod history;
 mod hold;
+mod lost;
 mod rebuild;
 mod report;
 mod restore;
@@ -36,6 +37,7 @@ pub(crate) use self::handing::term_of;
 pub use self::handing::{Handing, Writer};
 pub use self::history::{HistoryStatus, HistoryStep};
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
+pub use self::lost::{LostBlocks, LostRange, RepairStep};
 pub use self::rebuild::{Backlog, RebuildLimit};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
@@ -197,6 +199,8 @@ pub enum Command {
     Hold(HoldRequest),
     /// On the leader of a volume that is being restored.
     Restore(GroupId, RestoreStep),
+    /// On any replica of a volume: the repair of its lost blocks.
+    Repair(GroupId, RepairStep),
     /// On a volume's leader: recovery points and reverts.
     History(GroupId, HistoryStep),
     /// What a revert to the snapshot `to` would write: the first part from a block on. `from` is ignored.
@@ -312,8 +316,10 @@ pub enum CommandReply {
     Attached(Epoch),
     /// The local groups.
     Groups(Vec<GroupStatus>),
-    /// For [`Command::CountGroups`].
+    /// For [`Command::CountGroups`] and [`RepairStep::Supply`].
     Count(usize),
+    /// For [`RepairStep::Verify`].
+    Verified(bool),
     /// For [`Command::TakeActive`].
     Active(Vec<GroupId>),
     /// A volume's digest.
@@ -347,7 +353,8 @@ pub enum ScrubRequest {
 pub struct ScrubReport {
     /// Blocks read.
     pub blocks: u64,
-    /// What was noticed on the disk meanwhile, by the pass or by readers.
+    /// What was found and repaired on the disk meanwhile, by the pass or by readers, and all that the pass could not repair, whether or
+    /// not that was known before. A corrupt structure of the disk counts as one block.
     pub damage: DamageCounts,
     /// How long it took, or has taken so far.
     pub took: Duration,
@@ -425,6 +432,8 @@ pub struct GroupStatus {
     pub matched: Vec<(ReplicaId, LogIndex)>,
     /// Damaged blocks that were noticed on this disk since the core started.
     pub damage: DamageCounts,
+    /// Its blocks that no replica could supply.
+    pub lost: LostBlocks,
     /// The first index in its log: what is before was truncated.
     pub first: LogIndex,
     /// The entry whose state is kept for replicas that are behind the log.

@@ -21,6 +21,7 @@ mod history;
 mod hold;
 mod leader_transfer;
 mod lease;
+mod lost;
 mod members;
 mod message;
 mod moving;
@@ -51,6 +52,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use cairn_format::entry::EntryId;
+use cairn_format::lost::may_have_placeholder;
 use cairn_format::member::MEMBERS_MAX;
 use cairn_format::peer::{CatchUpOffer, PeerMessage, RaftKind, RaftMessage};
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
@@ -218,6 +220,7 @@ pub(crate) struct Group {
     flattening: flatten::Flattening,
     history: revert::History,
     demand: restore::Demand,
+    carrying: lost::Carrying,
     /// What followers last said their disks can take.
     rooms: free_space::Rooms,
     admission: free_space::Admission,
@@ -384,6 +387,7 @@ impl Group {
             flattening: flatten::Flattening::default(),
             history: revert::History::default(),
             demand: restore::Demand::default(),
+            carrying: lost::Carrying::default(),
             rooms: free_space::Rooms::default(),
             admission: free_space::Admission::default(),
             may_overdraw: false,
@@ -451,7 +455,7 @@ impl Group {
         self.tick_points(shared);
         self.tick_uncommitted(shared);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
-        if self.is_installing() || self.salvaging.is_some() {
+        if self.is_installing() || self.salvaging.is_some() || self.carrying.is_fenced {
             return;
         }
         if shared.draining && !self.is_leader() {
@@ -757,6 +761,9 @@ impl Group {
             }
             let header = members::header_of(&entry).clone();
             self.load_ahead(shared, &header);
+            if may_have_placeholder(&payload) {
+                self.note_placeholders(shared, index, &header, &payload);
+            }
             ticket = Some(shared.log.push(Record::Entry {
                 group: self.spec.group,
                 term,

@@ -25,7 +25,9 @@ pub(crate) struct Moving {
     pub(crate) from: u64,
     pub(crate) crcs: Vec<u32>,
     /// The index of the entry that wrote them.
-    birth: u64,
+    pub(crate) birth: u64,
+    /// It is lost, and its placeholder is written instead.
+    pub(crate) is_lost: bool,
     /// The replica has said so, and not only their frame or chunk.
     pub(crate) is_from_map: bool,
 }
@@ -104,6 +106,7 @@ impl Group {
             from: block,
             crcs: vec![crc],
             is_from_map: known.is_none(),
+            is_lost: false,
             birth,
         }))
     }
@@ -135,6 +138,7 @@ impl Group {
             from,
             crcs: vec![*crc],
             is_from_map: true,
+            is_lost: false,
             birth,
         })
     }
@@ -192,6 +196,7 @@ impl Group {
             crcs,
             birth: index,
             is_from_map: true,
+            is_lost: false,
         })
     }
 

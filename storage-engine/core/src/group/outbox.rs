@@ -59,7 +59,8 @@ impl Group {
     /// Sends an append, now if all its payload is in memory. Returns the number of reads, or `None` if the follower was reset instead.
     pub(super) fn post(&mut self, shared: &mut Shared, mut message: RaftMessage) -> Option<u64> {
         let (group, to): (GroupId, ReplicaId) = (self.spec.group, message.to);
-        let Some(places) = locate_payloads(self.node.store(), &mut message.entries) else {
+        let places: Option<Vec<PiecePlace>> = locate_payloads(self.node.store(), &mut message.entries);
+        let Some(places) = places.filter(|_| self.may_send(shared, to, &message.entries)) else {
             self.unreachable(shared, to);
             return None;
         };
@@ -121,12 +122,21 @@ impl Group {
         }
     }
 
-    /// What was lost of a payload is found, or will not be: then the follower is probed again.
+    /// The repair of a payload has ended. Lost blocks are sent as placeholders. Without a verdict, the follower is probed again.
     pub(super) fn outbox_repaired(&mut self, shared: &mut Shared, entry: HeldEntry, outcome: RepairOutcome) {
+        let Some(held) = self.held(entry) else { return };
         match outcome {
             RepairOutcome::Found(blocks) => self.complete_entry(shared, entry, blocks.concat().into()),
-            _ if self.held(entry).is_some() => self.unreachable(shared, entry.to),
-            RepairOutcome::Unanswered | RepairOutcome::Lost { .. } => {}
+            RepairOutcome::Lost { blocks, .. } => {
+                let PeerEntry { index, header, .. }: PeerEntry = held.message.entries[entry.entry].clone();
+                let payload: Bytes = blocks.concat().into();
+                self.note_placeholders(shared, index, &header, &payload);
+                match self.takes_placeholders(shared, entry.to) {
+                    true => self.complete_entry(shared, entry, payload),
+                    false => self.unreachable(shared, entry.to),
+                }
+            }
+            RepairOutcome::Unanswered => self.unreachable(shared, entry.to),
         }
     }
 

@@ -60,7 +60,7 @@ enum ReadPiece {
         crcs: Vec<u32>,
     },
     Data(Bytes),
-    /// Blocks of which some came from a peer.
+    /// Blocks of which some came from a peer, or are placeholders.
     Repaired(Vec<Bytes>),
     Zeros(u32),
 }
@@ -510,12 +510,17 @@ impl Group {
         }
     }
 
-    /// What was lost of a piece is found, or will not be.
+    /// The repair of a piece has ended. A lost block fails a client's read. A clone or a revert writes its placeholder.
     pub(crate) fn piece_repaired(&mut self, shared: &mut Shared, read: u64, piece: usize, outcome: RepairOutcome) {
+        let gathering: Option<&mut Gathering> = self.reads.gathering.get_mut(read);
+        let is_copy: bool = gathering.is_some_and(|gathering| !matches!(gathering.reader, Reader::Client(_)));
         let result = match outcome {
             RepairOutcome::Found(blocks) => Ok(ReadPiece::Repaired(blocks)),
             RepairOutcome::Unanswered => Err(GatewayResult::Retry),
-            RepairOutcome::Lost { at } => {
+            RepairOutcome::Lost { blocks, .. } if is_copy && self.all_take_placeholders(shared) => {
+                Ok(ReadPiece::Repaired(blocks))
+            }
+            RepairOutcome::Lost { at, .. } => {
                 let reason = format!("block {at} of the volume is damaged on every replica that answers");
                 Err(GatewayResult::Failed(BlockError::Io(reason)))
             }

@@ -2,10 +2,10 @@
 
 use cairn_api::ids::DiskId;
 use cairn_api::units::Lba;
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{BlockCrcs, EntryId};
 use cairn_format::peer::{PeerMessage, RepairRefusal, RepairRequest, RepairSource, WantedBlock};
 
-use super::Group;
+use super::{Group, LogEntry};
 use crate::disk::Shared;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::ask::Loss;
@@ -31,19 +31,20 @@ impl Group {
             Consumer::Outbox(entry) => self.outbox_repaired(shared, entry, outcome),
             Consumer::CatchUp(row) => self.catch_up_repaired(shared, row, outcome),
             Consumer::External { index } => self.external_repaired(shared, index, outcome),
-            Consumer::Scrub { .. } | Consumer::Later => {}
+            Consumer::Uncommitted { serial, index } => self.uncommitted_repaired(shared, serial, index, outcome),
+            Consumer::Scrub { .. } | Consumer::Listed | Consumer::Later => {}
         }
     }
 
-    /// A peer asks for blocks. Only a member is answered: nobody else has a use for them.
+    /// A peer asks for blocks. Only a member is answered, except by a fenced replica, which does not know the new members.
     pub(crate) fn answer_repair(&self, shared: &mut Shared, from: DiskId, request: RepairRequest) {
-        if self.replica_on(from).is_none() {
+        if self.replica_on(from).is_none() && !self.carrying.is_fenced {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for blocks");
             return;
         }
         match request.source {
             RepairSource::Volume => {
-                let place = |wanted: &WantedBlock| self.place_in_volume(wanted);
+                let place = |wanted: &WantedBlock| self.place_in_volume(shared, wanted);
                 match self.map.look(|_| request.blocks.iter().map(place).collect()) {
                     Ok(places) => shared.serve_repair(from, &request, places),
                     Err(missing) => {
@@ -58,14 +59,27 @@ impl Group {
         }
     }
 
-    fn place_in_volume(&self, wanted: &WantedBlock) -> LostBlock {
+    fn place_in_volume(&self, shared: &Shared, wanted: &WantedBlock) -> LostBlock {
         // It may be a snapshot's, and here or there it may have moved from the head to a delta already: a block with these
         // bytes is as good as any other.
-        let matching = self.map.slots_at(Lba(wanted.at)).find_map(|slot| match slot {
-            Slot::Data { block, crc } if crc == wanted.crc => Some(block),
+        let matching = self.map.slots_at(Lba(wanted.at)).filter_map(|slot| match slot {
+            Slot::Data { block, crc } if crc == wanted.crc => Some(block.0),
             _ => None,
         });
-        matching.map_or(LostBlock::Absent, |block| LostBlock::Disk(block.0))
+        let best: Option<u64> = matching.min_by_key(|block| shared.repairs.is_corrupt(*block));
+        best.map_or(LostBlock::Absent, LostBlock::Disk)
+    }
+
+    /// The first applied command of the meta group from an index on, with the place and the checksums of its payload.
+    pub(crate) fn command_from(&self, first: u64) -> Option<(u64, RepairSource, u64, Vec<u32>)> {
+        let store = self.node.store();
+        let applied = first.max(store.truncated() + 1)..=self.applied * u64::from(self.is_external());
+        applied.into_iter().find_map(|index| {
+            let entry: &LogEntry = store.get(index)?;
+            let crcs: Vec<u32> = BlockCrcs::of_header(&entry.header).ok()?.iter().collect();
+            let block: u64 = entry.location.filter(|_| !crcs.is_empty())?.payload_block;
+            Some((index, self.source_of(index)?, block, crcs))
+        })
     }
 
     fn answer_from_log(&self, shared: &mut Shared, from: DiskId, request: RepairRequest, wanted: EntryId) {

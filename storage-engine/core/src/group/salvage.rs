@@ -40,6 +40,7 @@ impl Group {
         if let Some(reason) = self.refuse_salvage(&salvage) {
             return shared.end_command(id, Err(CommandError::Refused(reason)));
         }
+        self.carrying.is_fenced = false;
         if self.membership.generation() == salvage.generation {
             return shared.end_command(id, Ok(CommandReply::Done));
         }

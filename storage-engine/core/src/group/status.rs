@@ -39,6 +39,7 @@ impl Group {
             snapshots: self.named_snapshots(),
             history: self.history_status(),
             damage: shared.repairs.counts(self.spec.group),
+            lost: shared.repairs.lost.shown(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
             catch_up: self.transfer_status(),

@@ -37,8 +37,8 @@ use cairn_format::peer::RepairSource;
 
 use super::outbox::payload_blocks;
 use super::{Group, Location};
-use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
+use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::DiskFault;
 use crate::log::{Record, Ticket};
@@ -191,35 +191,65 @@ impl Group {
         index: u64,
         result: Result<Bytes, DiskFault>,
     ) {
-        let rewriting = self.uncommitted.rewriting.as_mut();
-        let Some(rewriting) = rewriting.filter(|rewriting| rewriting.serial == serial) else {
+        let Some(entry) = self.copied_entry(serial, index) else {
             return;
         };
-        #[allow(clippy::cast_possible_truncation, reason = "an offset within the batch")]
-        let place = (index - rewriting.next) as usize;
-        let entry = &mut rewriting.batch[place];
         let Ok(crcs) = BlockCrcs::of_header(&entry.header) else {
             return self.leave_uncommitted(shared);
         };
         match result {
-            Ok(payload) if crcs.verify(&payload).is_ok() => {
-                entry.payload = payload;
-                rewriting.reading -= 1;
-                self.write_uncommitted(shared);
-            }
+            Ok(payload) if crcs.verify(&payload).is_ok() => self.complete_copy(shared, serial, index, payload),
             result => {
-                let (index, term) = (LogIndex(index), Term(entry.term));
+                let (term, block, crcs): (Term, u64, Vec<u32>) = (Term(entry.term), entry.block, crcs.iter().collect());
                 let loss = Loss {
                     group: self.spec.group,
-                    source: RepairSource::Entry { index, term },
+                    source: RepairSource::Entry {
+                        index: LogIndex(index),
+                        term,
+                    },
                     at: 0,
-                    block: entry.block,
-                    crcs: crcs.iter().collect(),
+                    block,
+                    crcs,
                     data: result.ok(),
                 };
-                self.find_lost(shared, &loss, Consumer::Later);
-                self.leave_uncommitted(shared);
+                self.find_lost(shared, &loss, Consumer::Uncommitted { serial, index });
             }
+        }
+    }
+
+    /// The repair of such a payload has ended. Lost blocks of a volume are rewritten as placeholders.
+    pub(super) fn uncommitted_repaired(
+        &mut self,
+        shared: &mut Shared,
+        serial: u64,
+        index: u64,
+        outcome: RepairOutcome,
+    ) {
+        let Some(header) = self.copied_entry(serial, index).map(|entry| entry.header.clone()) else {
+            return;
+        };
+        match outcome {
+            RepairOutcome::Found(blocks) => self.complete_copy(shared, serial, index, blocks.concat().into()),
+            RepairOutcome::Lost { blocks, .. } if !self.is_external() => {
+                let payload: Bytes = blocks.concat().into();
+                self.note_placeholders(shared, LogIndex(index), &header, &payload);
+                self.complete_copy(shared, serial, index, payload);
+            }
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.leave_uncommitted(shared),
+        }
+    }
+
+    /// An entry of the batch, unless that attempt was abandoned.
+    fn copied_entry(&mut self, serial: u64, index: u64) -> Option<&mut CopiedEntry> {
+        let rewriting: &mut Rewriting = self.uncommitted.rewriting.as_mut().filter(|own| own.serial == serial)?;
+        rewriting.batch.get_mut(usize::try_from(index - rewriting.next).ok()?)
+    }
+
+    fn complete_copy(&mut self, shared: &mut Shared, serial: u64, index: u64, payload: Bytes) {
+        if let Some(entry) = self.copied_entry(serial, index) {
+            entry.payload = payload;
+            self.uncommitted.rewriting.iter_mut().for_each(|own| own.reading -= 1);
+            self.write_uncommitted(shared);
         }
     }
 

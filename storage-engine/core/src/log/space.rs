@@ -81,6 +81,12 @@ impl FreeSegments {
         self.epochs.remove(&segment);
     }
 
+    /// Takes this one, with the epoch under which it would be begun.
+    pub(super) fn take_this(&mut self, segment: u32) -> Option<SegmentEpoch> {
+        let epoch: u64 = self.epochs.remove(&segment)?;
+        Some(SegmentEpoch { segment, epoch })
+    }
+
     /// The segments, by their numbers.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u32> + '_ {
         self.epochs.keys().copied()

@@ -404,6 +404,16 @@ impl LogWriter {
         Some((taken, header.encode()))
     }
 
+    /// Takes this segment out of the free ones until it is released, if it is free and more than `floor` are.
+    pub(crate) fn withdraw(&mut self, segment: u32, floor: usize) -> Option<SegmentEpoch> {
+        (self.free.len() > floor).then(|| self.free.take_this(segment))?
+    }
+
+    /// The free segments in the order in which the log will take them.
+    pub(crate) fn free_segments_in_order(&self) -> impl Iterator<Item = u32> + '_ {
+        self.free.in_order()
+    }
+
     /// A segment may be begun anew, under this epoch.
     pub fn release(&mut self, freed: SegmentEpoch) {
         self.free.add(freed);

@@ -90,6 +90,7 @@ impl Running {
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
             Command::Restore(group, step) => self.for_group(id, group, |group, shared| group.restore(shared, id, step)),
+            Command::Repair(group, step) => self.repair(id, group, step),
             Command::History(group, step) => self.history(id, group, step),
             Command::Changes(ask) | Command::ChangesBack(ask) => self.changes(id, ask, command),
             Command::Snapshots(group) => self.snapshots(id, group),
@@ -181,7 +182,12 @@ impl Running {
     }
 
     /// Ends a command, unless it needs leaves that are evicted: then it is done again.
-    fn end_or_postpone(&mut self, id: CommandId, command: Command, result: Result<CommandReply, Unseen<CommandError>>) {
+    pub(super) fn end_or_postpone(
+        &mut self,
+        id: CommandId,
+        command: Command,
+        result: Result<CommandReply, Unseen<CommandError>>,
+    ) {
         let result = match result {
             Ok(reply) => Ok(reply),
             Err(Unseen::Refused(error)) => Err(error),
@@ -223,6 +229,7 @@ impl Running {
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.shared)),
             Command::Scrub(request) => {
                 self.scrub.ask(&mut self.shared, &self.groups, *request);
+                self.lost_review.retry_soon(self.shared.now);
                 CommandReply::Done
             }
             Command::Checkpoint => {
@@ -394,6 +401,7 @@ impl Running {
         let mut group: Group = self.stop(number)?;
         self.shared.reads.retain(|purpose| purpose.group() != Some(number));
         self.collector.forget(&mut self.shared, number);
+        self.shared.repairs.lost.forget(number);
         group.discard(&mut self.shared);
         Some(group)
     }
@@ -410,6 +418,7 @@ impl Running {
         self.shared.reading.forget(number);
         self.shared.repairs.forget(number);
         self.scrub.forget(number);
+        self.verifier.forget(number);
         for other in self.groups.values_mut() {
             other.base_gone(&mut self.shared, number);
         }

@@ -9,6 +9,7 @@ use crate::gateway::Gateway;
 impl Running {
     pub(super) fn peer_up(&mut self, disk: DiskId) {
         self.shared.links.connected(disk);
+        self.lost_review.peer_up(&self.shared, &self.groups, disk);
         self.shared.beats.begin_session(disk, self.shared.config.seed);
         for gateway in self.gateways.values_mut() {
             gateway.link_up(&mut self.shared);

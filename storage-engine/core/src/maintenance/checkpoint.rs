@@ -59,6 +59,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::anchor::LogBeginning;
+use cairn_format::lost::LostReplica;
 use cairn_format::segment::HeadKind;
 use cairn_format::table::{LEAF_BYTES, Table};
 use cairn_format::transfer::CatchingUp;
@@ -171,6 +172,7 @@ impl Checkpoints {
         let is_pausing = shared.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
         if self.is_wanted
             || shared.wants_checkpoint
+            || shared.checkpointed.is_requested()
             || shared.pager.wants_checkpoint()
             || (window > window_max && !is_pausing)
         {
@@ -237,20 +239,27 @@ impl Checkpoints {
         let listing: Listing = index.sweep.plan(shared, |entries| {
             index.funds.afford(shared, &index.head, (entries * LEAF_BYTES) as u64)
         });
-        shared.checkpointed.is_damaged = false;
+        let is_repair: bool = shared.checkpointed.is_damaged;
+        shared.checkpointed.begin(generation);
         let catching_up: Vec<CatchingUp> = replicas.groups.values().filter_map(Group::catching_up).collect();
         let plan: Plan = Plan {
             generation,
             begins,
             listing,
-            mirrors: listing != Listing::InTable || index.sweep.directory.is_some() || !catching_up.is_empty(),
+            mirrors: is_repair
+                || listing != Listing::InTable
+                || index.sweep.directory.is_some()
+                || !catching_up.is_empty(),
         };
+        let mut lost: Vec<LostReplica> = shared.repairs.lost.save();
+        lost.retain(|_| !mutated!(shared.seeded, LossNotStored));
         let log = &shared.log;
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
         let mut table = Table {
             next_sequence: log.next_sequence(),
             vouches: true,
             catching_up,
+            lost,
             counts: counts::at_present(shared, replicas.groups, listing != Listing::InTable),
             dropped: replicas
                 .dropped

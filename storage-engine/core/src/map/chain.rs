@@ -1,6 +1,7 @@
 //! The snapshots of a volume in the order in which they were made, with those that are still being merged away.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
@@ -128,6 +129,12 @@ impl Chain {
     pub(super) fn users(&self) -> impl DoubleEndedIterator<Item = (u64, Link)> {
         let living = self.living.iter().filter_map(|at| Some((*at, *self.links.get(at)?)));
         living.filter(|(_, link)| link.id != MARK)
+    }
+
+    /// The indices of those in a range.
+    pub(super) fn users_in(&self, range: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = u64> {
+        let is_users = |at: &u64| self.links.get(at).is_some_and(|link| link.id != MARK);
+        self.living.range(range).copied().filter(is_users)
     }
 
     /// The end of the interval between snapshots, deleted ones included, in which `birth` is: a snapshot's index, or [`NOW`].

@@ -245,6 +245,24 @@ impl Leaves {
         Some(self.kept.get(&number).filter(|kept| kept.leaf.is_none())?.stored.page)
     }
 
+    /// Where the page is of one that is clean and in memory.
+    pub(super) fn cached(&self, number: u64) -> Option<PagePlace> {
+        Some(
+            self.kept
+                .get(&number)
+                .filter(|kept| kept.leaf.is_some())?
+                .stored()?
+                .page,
+        )
+    }
+
+    /// Makes a leaf dirty that is in memory.
+    pub(super) fn make_dirty(&mut self, id: LeafId, marks: &mut Marks) {
+        if let Some(kept) = self.kept.get_mut(&id.number) {
+            kept.touch(id, marks);
+        }
+    }
+
     /// Changes these slots of a leaf, made if there is none.
     ///
     /// # Panics

@@ -52,6 +52,7 @@ mod snapshots;
 mod space;
 mod state;
 mod transfer;
+mod versions;
 mod view;
 mod volume;
 

@@ -260,6 +260,18 @@ impl BlockMap {
         self.layer(leaf.owner)?.leaves.evicted(leaf.number)
     }
 
+    /// Where the page is of a leaf that is clean and in memory. Nothing reads that page before the next start.
+    pub(crate) fn cached(&self, leaf: LeafId) -> Option<PagePlace> {
+        self.layer(leaf.owner)?.leaves.cached(leaf.number)
+    }
+
+    /// Has the next checkpoint write a new page for a leaf that is [`Self::cached`].
+    pub(crate) fn replace_page(&mut self, leaf: LeafId) {
+        if let (Some(layer), marks) = self.layer_and_marks(leaf.owner) {
+            layer.leaves.make_dirty(leaf, marks);
+        }
+    }
+
     /// Whether any leaf is evicted.
     pub const fn is_any_evicted(&self) -> bool {
         self.marks.evicted > 0

@@ -19,6 +19,7 @@ use self::lost::LostReplicas;
 use self::replay::Replay;
 use crate::config::CoreConfig;
 use crate::disk::pager::{Arrival, PageRead};
+use crate::disk::repair::lost::LostList;
 use crate::disk::space::checkpointed::CheckpointChunks;
 use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
 use crate::group::{Group, Recovered};
@@ -44,6 +45,7 @@ struct Reading {
     is_to_replace: bool,
     chunks: Vec<ChunkPlace>,
     sweep: Sweep,
+    lost_blocks: LostList,
     /// What it says of the segments whose headers are not read.
     uses: Vec<Option<SegmentUse>>,
     replay: Replay,
@@ -172,7 +174,7 @@ impl Recovering {
         }
         let log = log_from(config, seeded, tail);
         let mut shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
-        shared.checkpointed = checkpointed;
+        (shared.checkpointed, shared.repairs.lost) = (checkpointed, reading.lost_blocks);
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,
@@ -236,6 +238,7 @@ impl Reading {
             is_to_replace: loaded.lacks_counts || !loaded.table.catching_up.is_empty(),
             chunks: loaded.chunks,
             sweep: loaded.sweep,
+            lost_blocks: LostList::from_table(&loaded.table.lost),
             uses,
             replay,
             leaves: BTreeMap::new(),

@@ -228,7 +228,7 @@ impl Decoder<'_> {
         let crcs = BlockCrcs::of_header(&header)?;
         let payload = self.blocks(crcs.count())?;
         if self.payload_check == PayloadCheck::Always {
-            crcs.verify(&payload).map_err(damaged)?;
+            crcs.verify_copy(&payload).map_err(damaged)?;
         }
         Ok(PeerEntry {
             term,

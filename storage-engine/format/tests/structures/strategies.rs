@@ -11,6 +11,7 @@ use cairn_format::chunk::{ChunkInfo, ChunkKind};
 use cairn_format::counts::{Counts, SlotCount};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::{FrameInfo, FrameRecord, MovedRun};
+use cairn_format::lost::{LostReplica, LostWord, WORD_BLOCKS};
 use cairn_format::member::{Member, MemberChange};
 use cairn_format::moved::{MOVED_BLOCKS_MAX, MovedBlocks};
 use cairn_format::page::{LEAF_SLOTS, LeafKey, LeafPage, PageRun, PageSlots, U48_END};
@@ -484,6 +485,7 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
     )
         .prop_map(
             |(groups, dropped, leaves, free, next_sequence, counts, catching_up)| Table {
+                lost: dropped.iter().skip(1).map(lost_replica).collect(),
                 catching_up,
                 counts,
                 groups,
@@ -496,6 +498,21 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
                 vouches: next_sequence % 2 == 0,
             },
         )
+}
+
+/// A list of lost blocks, made of any two numbers.
+fn lost_replica(&(group, ReplicaId(draw)): &(GroupId, ReplicaId)) -> LostReplica {
+    let word = |place: u64| LostWord {
+        lba: ((draw >> 24) + place) * WORD_BLOCKS,
+        birth: draw.rotate_left(7),
+        mask: draw.rotate_left(31),
+        entry: LogIndex(place),
+    };
+    LostReplica {
+        group,
+        is_truncated: draw % 2 == 0,
+        words: (0..draw % 3).map(word).collect(),
+    }
 }
 
 /// A portion with so many blocks of data at most, and those.

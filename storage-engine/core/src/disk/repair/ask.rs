@@ -9,8 +9,11 @@ use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::crc32c;
+use cairn_format::lost::placeholder;
 use cairn_format::peer::{PeerMessage, RepairRefusal, RepairReply, RepairRequest, RepairSource, WantedBlock};
 
+use super::findings::{Verdict, address};
+use super::known::KnownDamage;
 use super::{Consumer, Ended, RepairOutcome};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{Damage, DiskFault};
@@ -30,6 +33,8 @@ const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A block that was asked for during so long, and not all members have answered, counts as lost: longer than the restart
 /// of a node takes, shorter than most initiators' patience with a device.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Failed reads of a block alone before it is lost. A copy makes the loss permanent, so one transient error must not be enough.
+const PROBES_MIN: u32 = 3;
 
 /// Blocks that lie together, of which some were not read as they should be.
 #[derive(Debug)]
@@ -65,6 +70,8 @@ enum AskStep {
     Asking(DiskId, Timestamp),
     /// For the next round.
     Pausing(Timestamp),
+    /// For the next reads of single blocks.
+    Doubting(Timestamp),
 }
 
 struct Job {
@@ -72,7 +79,13 @@ struct Job {
     source: RepairSource,
     consumer: Consumer,
     blocks: Vec<Block>,
+    /// The voters, then the donors.
     peers: Vec<DiskId>,
+    donors: Vec<DiskId>,
+    /// How often the missing blocks were read.
+    probes: u32,
+    /// A peer was too busy to answer in this round.
+    was_busy: bool,
     /// The place in `peers` of the one to ask next.
     next: usize,
     /// Peers whose copies of all that is still missing are bad too.
@@ -84,6 +97,31 @@ struct Job {
 impl Job {
     fn missing(&self) -> impl Iterator<Item = &Block> {
         self.blocks.iter().filter(|block| block.data.is_none())
+    }
+
+    fn is_known_lost(&self, known: &KnownDamage) -> bool {
+        self.consumer == Consumer::Listed || self.missing().all(|block| known.is_lost(block.block))
+    }
+
+    /// Whether members that do not answer were waited for already, so that one round is enough. A client waits again for each block.
+    fn has_waited(&self, known: &KnownDamage) -> bool {
+        let is_read: bool = matches!(self.consumer, Consumer::Read { .. } | Consumer::External { .. });
+        self.is_known_lost(known) || (!is_read && known.was_unanswered(self.group))
+    }
+
+    /// Whether the local copies have failed often enough.
+    fn is_confirmed(&self, known: &KnownDamage) -> bool {
+        self.probes >= PROBES_MIN
+            || self.is_known_lost(known)
+            || self.missing().all(|block| known.failures(block.block) >= PROBES_MIN)
+    }
+
+    fn is_refused_by(&self, disks: &[DiskId]) -> bool {
+        disks.iter().all(|disk| self.refused.contains(disk))
+    }
+
+    fn awaits_donor(&self) -> bool {
+        matches!(self.consumer, Consumer::Scrub { is_verifying: true, .. }) && !self.is_refused_by(&self.donors)
     }
 }
 
@@ -109,6 +147,10 @@ impl Asking {
         all.any(|block| blocks.contains(&block.block))
     }
 
+    pub(super) fn is_for(&self, consumer: Consumer) -> bool {
+        self.jobs.values().any(|job| job.consumer == consumer)
+    }
+
     fn under_way(&self) -> usize {
         let is_waiting = |job: &&Job| matches!(job.step, AskStep::Waiting);
         self.jobs.len() - self.jobs.values().filter(is_waiting).count()
@@ -126,7 +168,17 @@ impl Asking {
 
 impl Shared {
     /// Finds what is lost for `consumer`, who hears of the end through [`super::Repairs::take_ended`].
-    pub(crate) fn repair(&mut self, loss: &Loss, peers: Vec<DiskId>, consumer: Consumer) {
+    pub(crate) fn repair(&mut self, loss: &Loss, mut peers: Vec<DiskId>, consumer: Consumer) {
+        // Donors have another log, so they are not asked for entries.
+        let is_donor = |disk: &DiskId| loss.source == RepairSource::Volume && !peers.contains(disk);
+        let donors: Vec<DiskId> = self
+            .repairs
+            .donors(loss.group)
+            .iter()
+            .copied()
+            .filter(is_donor)
+            .collect();
+        peers.extend(&donors);
         let asking = &mut self.repairs.asking;
         if asking.jobs.len() >= UNDER_WAY_MAX + WAITING_MAX {
             self.repairs.ended.push_back(Ended {
@@ -144,6 +196,9 @@ impl Shared {
             consumer,
             blocks: blocks_of(loss),
             peers,
+            donors,
+            probes: 0,
+            was_busy: false,
             next: 0,
             refused: BTreeSet::new(),
             deadline: self.now.after(READER_TIMEOUT),
@@ -164,7 +219,7 @@ impl Shared {
         let group = job.group;
         let places = (0..).zip(&job.blocks).filter(|(_, block)| block.data.is_none());
         let wanted: Vec<(usize, u64)> = places.map(|(place, block)| (place, block.block)).collect();
-        job.step = AskStep::Probing(wanted.len());
+        (job.step, job.probes) = (AskStep::Probing(wanted.len()), job.probes + 1);
         if wanted.is_empty() {
             return self.ask_next(number);
         }
@@ -188,8 +243,8 @@ impl Shared {
             Ok(data) if crc32c(&data) == block.crc => block.data = Some(data),
             result => {
                 block.is_damaged = true;
-                let (group, block) = (job.group, block.block);
-                self.note_damage(group, block, result.err().as_ref());
+                let (group, block, crc) = (job.group, block.block, block.crc);
+                self.note_damage(group, block, crc, result.as_deref());
             }
         }
         if let Some(job) = self.repairs.asking.jobs.get_mut(&number)
@@ -209,13 +264,16 @@ impl Shared {
                 return;
             };
             if job.missing().next().is_none() {
-                return self.end_repair(number, None);
+                return self.end_repair(number, false);
             }
-            if job.peers.iter().all(|peer| job.refused.contains(peer)) {
-                return self.end_repair(number, Some(true));
+            if job.is_refused_by(&job.peers) {
+                return self.conclude(number);
             }
             let Some(peer) = job.peers.get(job.next).copied() else {
                 job.next = 0;
+                if !std::mem::take(&mut job.was_busy) && job.has_waited(&self.repairs.known) && !job.awaits_donor() {
+                    return self.conclude(number);
+                }
                 job.step = AskStep::Pausing(self.now.after(ROUND_PAUSE));
                 return;
             };
@@ -257,10 +315,14 @@ impl Shared {
                 block.data = Some(found.data);
             }
         }
-        if reply.missing == Some(RepairRefusal::Damaged) {
-            job.refused.insert(from);
+        match reply.missing {
+            // A member may get the block yet, and a donor never will.
+            Some(RepairRefusal::Absent) if !job.donors.contains(&from) => {}
+            Some(RepairRefusal::Absent | RepairRefusal::Damaged) => _ = job.refused.insert(from),
+            Some(RepairRefusal::Busy) => job.was_busy = true,
+            None => {}
         }
-        let is_done = job.missing().next().is_none();
+        let is_done = job.missing().next().is_none() && !matches!(job.step, AskStep::Probing(_));
         if is_done || matches!(job.step, AskStep::Asking(peer, _) if peer == from) {
             self.ask_next(reply.request);
         }
@@ -277,27 +339,61 @@ impl Shared {
             match job.step {
                 // The disk answers in its time, and there is no taking back of a read.
                 AskStep::Probing(_) => {}
-                _ if now >= job.deadline => self.end_repair(number, Some(false)),
+                _ if now >= job.deadline => self.end_repair(number, self.has_run_out_of_patience(job)),
                 AskStep::Asking(peer, until) if now >= until || !self.links.is_up(peer) => self.ask_next(number),
                 AskStep::Pausing(until) if now >= until => self.ask_next(number),
-                AskStep::Asking(..) | AskStep::Pausing(_) | AskStep::Waiting => {}
+                AskStep::Doubting(until) if now >= until => self.probe(number),
+                AskStep::Asking(..) | AskStep::Pausing(_) | AskStep::Doubting(_) | AskStep::Waiting => {}
             }
         }
     }
 
-    /// Ends a repair. `is_final` says of blocks that are missing whether every member has answered.
-    fn end_repair(&mut self, number: u64, is_final: Option<bool>) {
+    fn has_run_out_of_patience(&self, job: &Job) -> bool {
+        let known: &KnownDamage = &self.repairs.known;
+        let is_old = |block: &Block| self.has_long_failed(block.block);
+        job.probes > 0
+            && job.is_confirmed(known)
+            && !job.awaits_donor()
+            && (job.has_waited(known) || job.missing().any(is_old))
+    }
+
+    /// No peer supplies the missing blocks. They are lost once they have also failed here often enough.
+    fn conclude(&mut self, number: u64) {
+        match self.repairs.asking.jobs.get_mut(&number) {
+            Some(job) if job.is_confirmed(&self.repairs.known) => self.end_repair(number, true),
+            Some(job) => job.step = AskStep::Doubting(self.now.after(ROUND_PAUSE)),
+            None => {}
+        }
+    }
+
+    /// Ends a repair. `is_lost` is the verdict on blocks that are still missing.
+    fn end_repair(&mut self, number: u64, is_lost: bool) {
         let Some(job) = self.repairs.asking.jobs.remove(&number) else {
             return;
         };
         let group = job.group;
-        let outcome = match is_final {
-            None => RepairOutcome::Found(job.blocks.iter().filter_map(|block| block.data.clone()).collect()),
-            Some(is_final) => self.judge_missing(&job, is_final),
+        let blocks = || Vec::from_iter(job.blocks.iter().map(Block::data_or_placeholder));
+        let outcome: RepairOutcome = match job.missing().next() {
+            None => RepairOutcome::Found(blocks()),
+            Some(first) if is_lost => {
+                self.declare_lost(&job);
+                RepairOutcome::Lost {
+                    at: first.at,
+                    count: job.missing().count() as u64,
+                    blocks: blocks(),
+                }
+            }
+            Some(_) => RepairOutcome::Unanswered,
         };
-        for block in job.blocks.iter().filter(|block| block.is_damaged) {
-            if let Some(data) = &block.data {
-                self.heal(group, block.block, block.crc, data);
+        for block in &job.blocks {
+            let lba: Option<u64> = address(job.source, block.at);
+            match &block.data {
+                Some(data) if block.is_damaged => self.heal(group, lba, block.block, block.crc, data),
+                Some(_) if job.consumer == Consumer::Listed || self.repairs.is_corrupt(block.block) => {
+                    self.repairs.known.healed(block.block);
+                    self.note_finding(group, lba, block.block, Verdict::Intact);
+                }
+                _ => {}
             }
         }
         self.repairs.ended.push_back(Ended {
@@ -310,28 +406,26 @@ impl Shared {
         }
     }
 
-    /// Whether blocks that were not found are lost for good.
-    fn judge_missing(&mut self, job: &Job, is_final: bool) -> RepairOutcome {
-        let now = self.now;
-        let known = &mut self.repairs.known;
-        let is_lost = |since: Option<Timestamp>| is_final || since.is_some_and(|since| now.since(since) > PATIENCE);
-        let lost: Vec<&Block> = job
-            .missing()
-            .filter(|block| is_lost(known.since(block.block)))
-            .collect();
-        let Some(at) = lost.first().map(|block| block.at) else {
-            return RepairOutcome::Unanswered;
-        };
-        let mut news = 0;
-        for block in lost {
-            if known.lost(block.block) {
-                let (group, at) = (job.group, block.at);
-                tracing::error!(%group, source = ?job.source, at, is_final, "no replica has a good copy of a block");
+    fn declare_lost(&mut self, job: &Job) {
+        let (group, is_final): (GroupId, bool) = (job.group, job.is_refused_by(&job.peers));
+        let mut news: u64 = 0;
+        for block in job.missing() {
+            if self.repairs.known.lost(block.block) && job.consumer != Consumer::Listed {
+                tracing::error!(%group, source = ?job.source, at = block.at, is_final, "no replica has a good copy of a block");
                 news += 1;
             }
+            self.note_finding(group, address(job.source, block.at), block.block, Verdict::Lost);
         }
-        self.count_damage(job.group, Damage::Unrepairable, news);
-        RepairOutcome::Lost { at }
+        if news > 0 && !is_final {
+            self.repairs.known.note_unanswered(group, self.now);
+        }
+        self.count_damage(group, Damage::Unrepairable, news);
+    }
+}
+
+impl Block {
+    fn data_or_placeholder(&self) -> Bytes {
+        self.data.clone().unwrap_or_else(|| placeholder(self.crc))
     }
 }
 

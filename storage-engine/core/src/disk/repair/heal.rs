@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
+use super::findings::Verdict;
 use crate::disk::Shared;
 use crate::event::{Damage, Effect, IoId};
 use crate::mutation::mutated;
@@ -18,7 +19,10 @@ pub const WRITE_BACKS_MAX: usize = 2;
 const WAITING_MAX: usize = 4096;
 
 struct Heal {
-    group: GroupId,
+    /// `None` for a block that is only cleared.
+    group: Option<GroupId>,
+    /// Its address in the volume, unless it was requested as the payload of an entry.
+    lba: Option<u64>,
     block: u64,
     data: Bytes,
 }
@@ -32,7 +36,7 @@ pub(super) struct Healing {
 impl Healing {
     pub(super) fn forget(&mut self, group: GroupId) {
         // What is under way ends by itself, and does no harm: a dropped group's blocks are not used for anything else.
-        self.waiting.retain(|heal| heal.group != group);
+        self.waiting.retain(|heal| heal.group != Some(group));
     }
 
     pub(super) fn count(&self) -> usize {
@@ -46,6 +50,12 @@ impl Healing {
     pub(super) fn is_about(&self, blocks: &Range<u64>) -> bool {
         let mut heals = self.waiting.iter().chain(self.under_way.values());
         heals.any(|heal| blocks.contains(&heal.block))
+    }
+
+    fn push(&mut self, heal: Heal) {
+        if !self.has(heal.block) && self.waiting.len() < WAITING_MAX {
+            self.waiting.push_back(heal);
+        }
     }
 
     fn has(&self, block: u64) -> bool {
@@ -67,7 +77,7 @@ impl Healing {
 
 impl Shared {
     /// Plans to write `data` back to a damaged block of the disk; `crc` is what the map says of it.
-    pub(super) fn heal(&mut self, group: GroupId, block: u64, crc: u32, data: &Bytes) {
+    pub(super) fn heal(&mut self, group: GroupId, lba: Option<u64>, block: u64, crc: u32, data: &Bytes) {
         let is_right = data.len() == BLOCK_SIZE as usize && cairn_format::checksum::crc32c(data) == crc;
         assert!(
             is_right || mutated!(self.seeded, RepairUnchecked),
@@ -77,14 +87,23 @@ impl Shared {
             // Another repair of the block was faster.
             return;
         }
-        let healing = &mut self.repairs.healing;
-        if !healing.has(block) && healing.waiting.len() < WAITING_MAX {
-            healing.waiting.push_back(Heal {
-                group,
-                block,
-                data: data.clone(),
-            });
-        }
+        self.repairs.healing.push(Heal {
+            group: Some(group),
+            lba,
+            block,
+            data: data.clone(),
+        });
+    }
+
+    /// Plans to write zeros to an unreadable block that holds nothing. Its segment is not reused meanwhile.
+    pub(crate) fn clear_block(&mut self, block: u64) {
+        let data: Bytes = self.memory.filled(BLOCK_SIZE as usize, &mut |buffer| buffer.fill(0));
+        self.repairs.healing.push(Heal {
+            group: None,
+            lba: None,
+            block,
+            data,
+        });
     }
 
     /// Starts the write-backs that may go now.
@@ -106,9 +125,12 @@ impl Shared {
         let Some(heal) = self.repairs.healing.under_way.remove(&io) else {
             return false;
         };
-        tracing::info!(group = %heal.group, disk_block = heal.block, "a damaged block was repaired");
-        self.repairs.known.healed(heal.block);
-        self.count_damage(heal.group, Damage::Repaired, 1);
+        if let Some(group) = heal.group {
+            tracing::info!(%group, disk_block = heal.block, "a damaged block was repaired");
+            self.repairs.known.healed(heal.block);
+            self.count_damage(group, Damage::Repaired, 1);
+            self.note_finding(group, heal.lba, heal.block, Verdict::Intact);
+        }
         true
     }
 }

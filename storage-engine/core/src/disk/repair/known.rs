@@ -14,10 +14,15 @@ const KNOWN_MAX: usize = 4096;
 /// A block that nobody has asked for in so long is forgotten: it may not be part of its volume any more.
 const KNOWN_TIME_MAX: Duration = Duration::from_secs(600);
 
+/// For so long after the members of a group were waited for in vain, copies do not wait for them again.
+const UNANSWERED_TIME: Duration = Duration::from_secs(60);
+
 struct Block {
     group: GroupId,
     since: Timestamp,
     last: Timestamp,
+    /// Reads of it alone that have failed.
+    failures: u32,
     is_lost: bool,
 }
 
@@ -25,29 +30,50 @@ struct Block {
 pub(super) struct KnownDamage {
     blocks: BTreeMap<u64, Block>,
     counts: BTreeMap<GroupId, DamageCounts>,
+    unanswered: BTreeMap<GroupId, Timestamp>,
 }
 
 impl KnownDamage {
     /// The disk's block is damaged; true if that is news.
     pub(super) fn damaged(&mut self, group: GroupId, block: u64, now: Timestamp) -> bool {
         if let Some(known) = self.blocks.get_mut(&block) {
-            known.last = now;
+            (known.last, known.failures) = (now, known.failures.saturating_add(1));
             return false;
         }
+        // One that is decided makes way: a verdict on the next needs its history.
+        if self.blocks.len() >= KNOWN_MAX
+            && let Some((&decided, _)) = self.blocks.iter().find(|(_, known)| known.is_lost)
+        {
+            self.blocks.remove(&decided);
+        }
         if self.blocks.len() < KNOWN_MAX {
-            let (since, last) = (now, now);
-            let is_lost = false;
-            self.blocks.insert(
-                block,
-                Block {
-                    group,
-                    since,
-                    last,
-                    is_lost,
-                },
-            );
+            let known: Block = Block {
+                group,
+                since: now,
+                last: now,
+                failures: 1,
+                is_lost: false,
+            };
+            self.blocks.insert(block, known);
         }
         true
+    }
+
+    pub(super) fn failures(&self, block: u64) -> u32 {
+        self.blocks.get(&block).map_or(0, |known| known.failures)
+    }
+
+    pub(super) fn is_lost(&self, block: u64) -> bool {
+        self.blocks.get(&block).is_some_and(|known| known.is_lost)
+    }
+
+    /// A block was declared lost although a member had not answered.
+    pub(super) fn note_unanswered(&mut self, group: GroupId, now: Timestamp) {
+        self.unanswered.insert(group, now);
+    }
+
+    pub(super) fn was_unanswered(&self, group: GroupId) -> bool {
+        self.unanswered.contains_key(&group)
     }
 
     /// Whether the disk's block may still be damaged: what does not fit in here may always be.
@@ -89,10 +115,14 @@ impl KnownDamage {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.blocks.retain(|_, known| known.group != group);
         self.counts.remove(&group);
+        self.unanswered.remove(&group);
     }
 
     pub(super) fn tick(&mut self, now: Timestamp) {
         self.blocks.retain(|_, known| now.since(known.last) <= KNOWN_TIME_MAX);
+        if !self.unanswered.is_empty() {
+            self.unanswered.retain(|_, at| now.since(*at) <= UNANSWERED_TIME);
+        }
     }
 }
 

@@ -1,22 +1,20 @@
 //! Read repair: fetches corrupt blocks from peers, serves the peers' requests for theirs, and writes the good copy back.
 //!
-//! A mapped block is *lost* when reading it fails or its checksum does not match. All replicas of a volume have the same blocks with
+//! A mapped block is *corrupt* when reading it fails or its checksum does not match. All replicas of a volume have the same blocks with
 //! the same checksums, so a peer can supply it. The reader waits meanwhile, and never gets data that fails its checksum.
 //!
 //! # Fetching ([`ask`])
-//! Each lost block is first reread on its own, because one bad sector fails a whole long read. Blocks that are still lost are requested
-//! from one peer after another. A peer returns only blocks that it has under the same checksum and that match it. The reply's checksums
-//! are verified on arrival, and here again against the map's.
+//! Each corrupt block is first reread on its own, because one bad sector fails a whole long read. Blocks that are still corrupt are
+//! requested from one peer after another. A peer returns only blocks that it has under the same checksum and that match it. The reply's
+//! checksums are verified on arrival, and here again against the map's.
 //! - If all blocks are found, the read continues.
-//! - If *every* other member reports its copy corrupt too, the read fails with an error that names the block. An offline member may
-//!   have a good copy, so fewer reports are not enough.
-//! - Otherwise the reader is told within a second to retry, and the client sees a pause. After [`ask::PATIENCE`] the read fails, rather
-//!   than wait for a member that may never return.
+//! - If *every* other voter reports its copy corrupt too, the block is *lost*: a client gets an error that names it, and whatever copies
+//!   it gets a placeholder (RFC 0017). An offline member may have a good copy, so fewer reports are not enough.
+//! - Otherwise the reader is told within a second to retry, and the client sees a pause. After [`ask::PATIENCE`] the block is lost,
+//!   rather than wait for a member that may never return. It is listed ([`lost`]), and requested again when one does.
 //!
 //! A volume's block is requested by address. An old entry's payload is requested by index and term, which are the same in all Raft
-//! logs, so even data that the volume has since overwritten is found. If no member has that payload, a follower that needs it cannot
-//! catch up from the log. It is probed repeatedly, the block counts as unrepairable, and its status shows that it lags. Only a state
-//! transfer helps, as when the replica is replaced: that copies the map, which does not refer to overwritten blocks.
+//! logs, so even data that the volume has since overwritten is found.
 //!
 //! # Why writing back ([`heal`]) is safe
 //! The original bytes are written to their original location, as a durable write of one block outside any frame.
@@ -33,24 +31,27 @@
 //!
 //! # Serving peers ([`serve`])
 //! The map or the log gives the location, and the block is read from the disk. If it is corrupt here too, that is counted and reported
-//! to the peer. It is repaired when it is next read locally.
+//! to the peer, and this replica begins a repair of its own ([`findings`]).
 //!
 //! # Limits
 //! Concurrent repairs, replies and write-backs are bounded per disk. Excess requests are told to retry, and an excess write-back is
 //! left to the block's next read. One message requests at most the blocks of one entry.
 
 pub(crate) mod ask;
+pub(crate) mod findings;
 mod heal;
 mod known;
+pub(crate) mod lost;
 pub(crate) mod serve;
 
 pub use heal::WRITE_BACKS_MAX;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_format::lost::is_placeholder;
 
 use crate::disk::{HeldEntry, Shared, StateRow};
 use crate::event::{Damage, DamageCounts, DiskFault, IoId, Report};
@@ -67,8 +68,12 @@ pub(crate) enum Consumer {
     CatchUp(StateRow),
     /// The payload of a command, for the external state machine.
     External { index: u64 },
-    /// The scrubbing of the disk, by the number of its read.
-    Scrub { serial: u64 },
+    /// The payload of an uncommitted entry that is being rewritten, by the number of the attempt.
+    Uncommitted { serial: u64, index: u64 },
+    /// A scrub, by the number of its read. One that verifies a replica waits for every donor's answer.
+    Scrub { serial: u64, is_verifying: bool },
+    /// The list of lost blocks, which has them already.
+    Listed,
     /// Nobody: what needs them reads them again later.
     Later,
 }
@@ -80,8 +85,14 @@ pub(crate) enum RepairOutcome {
     Found(Vec<Bytes>),
     /// Not every member could be asked: try again.
     Unanswered,
-    /// The block at this address is not to be had.
-    Lost { at: u64 },
+    /// Some cannot be had.
+    Lost {
+        /// The address of the first of them, and their number.
+        at: u64,
+        count: u64,
+        /// Every block, in order, with placeholders for those.
+        blocks: Vec<Bytes>,
+    },
 }
 
 /// A repair that has ended, for the group that waits for it.
@@ -99,6 +110,10 @@ pub(crate) struct Repairs {
     known: known::KnownDamage,
     totals: DamageCounts,
     ended: VecDeque<Ended>,
+    pub(crate) findings: VecDeque<findings::Finding>,
+    pub(crate) lost: lost::LostList,
+    /// The disks with a fenced replica of each volume.
+    donors: BTreeMap<GroupId, Vec<DiskId>>,
 }
 
 impl Ended {
@@ -121,11 +136,37 @@ impl Repairs {
             known: known::KnownDamage::default(),
             totals: DamageCounts::default(),
             ended: VecDeque::new(),
+            findings: VecDeque::new(),
+            lost: lost::LostList::default(),
+            donors: BTreeMap::new(),
         }
     }
 
     pub(crate) fn take_ended(&mut self) -> Option<Ended> {
         self.ended.pop_front()
+    }
+
+    pub(crate) fn donors(&self, group: GroupId) -> &[DiskId] {
+        self.donors.get(&group).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether they are others than before.
+    pub(crate) fn set_donors(&mut self, group: GroupId, mut disks: Vec<DiskId>) -> bool {
+        disks.sort_unstable();
+        disks.dedup();
+        let has_changed: bool = self.donors(group) != disks;
+        self.donors.insert(group, disks);
+        has_changed
+    }
+
+    /// Whether a repair for this consumer is under way.
+    pub(crate) fn is_working_for(&self, consumer: Consumer) -> bool {
+        self.asking.is_for(consumer)
+    }
+
+    /// Whether a block of the disk was found corrupt lately, and is not repaired.
+    pub(crate) fn is_corrupt(&self, block: u64) -> bool {
+        self.known.since(block).is_some()
     }
 
     /// Blocks that wait to be written back, or are being.
@@ -165,6 +206,8 @@ impl Repairs {
         self.healing.forget(group);
         self.known.forget(group);
         self.ended.retain(|ended| ended.group != group);
+        self.findings.retain(|finding| finding.group != group);
+        self.donors.remove(&group);
     }
 }
 
@@ -176,11 +219,14 @@ impl Shared {
         self.repairs.known.tick(now);
     }
 
-    /// The disk's block was read by itself and is damaged, or cannot be read at all: logged and counted once.
-    fn note_damage(&mut self, group: GroupId, disk_block: u64, fault: Option<&DiskFault>) {
-        if self.repairs.known.damaged(group, disk_block, self.now) {
+    /// A block of the disk was read on its own, and does not match `crc` or cannot be read: logged and counted once. A placeholder is no
+    /// fault of this disk.
+    fn note_damage(&mut self, group: GroupId, disk_block: u64, crc: u32, read: Result<&[u8], &DiskFault>) {
+        if read.is_ok_and(|data| is_placeholder(data, crc)) {
+            self.note_placeholder(group, disk_block);
+        } else if self.repairs.known.damaged(group, disk_block, self.now) {
             let disk = self.config.disk;
-            let fault = fault.map_or_else(|| "its checksum fails".to_owned(), DiskFault::to_string);
+            let fault = read.map_or_else(DiskFault::to_string, |_| "its checksum fails".to_owned());
             tracing::error!(%group, %disk, disk_block, fault, "a block is damaged");
             self.count_damage(group, Damage::Found, 1);
         }

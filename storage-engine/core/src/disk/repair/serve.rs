@@ -9,8 +9,11 @@ use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::crc32c;
 use cairn_format::entry::{BlockCrcs, EntryId};
-use cairn_format::peer::{FoundBlock, PeerMessage, RepairRefusal, RepairReply, RepairRequest, WantedBlock};
+use cairn_format::peer::{
+    FoundBlock, PeerMessage, RepairRefusal, RepairReply, RepairRequest, RepairSource, WantedBlock,
+};
 
+use super::findings::{Verdict, address};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::DiskFault;
 use crate::log::{FrameRead, parse_frame_entries};
@@ -46,6 +49,7 @@ struct RepairAnswer {
     to: DiskId,
     group: GroupId,
     request: u64,
+    source: RepairSource,
     blocks: Vec<Served>,
     reads: usize,
 }
@@ -109,6 +113,7 @@ impl Shared {
             to,
             group: request.group,
             request: request.request,
+            source: request.source,
             blocks,
             reads: runs.len(),
         };
@@ -137,33 +142,30 @@ impl Shared {
             return;
         };
         answer.reads -= 1;
-        let group = answer.group;
+        let (group, source): (GroupId, RepairSource) = (answer.group, answer.source);
         let (mut again, mut damaged) = (Vec::new(), Vec::new());
-        let fault = result.as_ref().err().cloned();
         for (place, served) in places.clone().zip(&mut answer.blocks[places.clone()]) {
             let State::Reading(block) = served.state else { continue };
-            match result {
-                Ok(data) => {
-                    let start = (place - places.start) * BLOCK_SIZE as usize;
-                    let piece = data.slice(start..start + BLOCK_SIZE as usize);
-                    if crc32c(&piece) == served.wanted.crc || is_trusting {
-                        served.state = State::Found(piece);
-                        continue;
-                    }
-                }
+            let start: usize = (place - places.start) * BLOCK_SIZE as usize;
+            match result
+                .as_ref()
+                .map(|data| data.slice(start..start + BLOCK_SIZE as usize))
+            {
+                Ok(piece) if crc32c(&piece) == served.wanted.crc || is_trusting => served.state = State::Found(piece),
                 // One bad sector fails them all: each by itself.
-                Err(_) if places.len() > 1 => {
-                    again.push(ServedRun::new(place, block));
-                    continue;
+                Err(_) if places.len() > 1 => again.push(ServedRun::new(place, block)),
+                read => {
+                    served.state = State::Damaged;
+                    damaged.push((served.wanted, block, read));
                 }
-                Err(_) => {}
             }
-            served.state = State::Damaged;
-            damaged.push(block);
         }
         answer.reads += again.len();
-        for block in damaged {
-            self.note_damage(group, block, fault.as_ref());
+        for (wanted, block, read) in damaged {
+            self.note_damage(group, block, wanted.crc, read.as_deref().map_err(|fault| *fault));
+            if !self.repairs.known.is_lost(block) {
+                self.note_finding(group, address(source, wanted.at), block, Verdict::Suspect);
+            }
         }
         for run in again {
             self.read_for_peer(group, number, run);

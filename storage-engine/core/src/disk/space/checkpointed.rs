@@ -1,4 +1,4 @@
-//! Where the table and the directory of the last durable checkpoint are, so that they can be scrubbed.
+//! Where the table and the directory of the last durable checkpoint are, so that they can be scrubbed, and whether another one is owed.
 
 use cairn_format::directory::{Directory, DirectoryChunk};
 
@@ -11,11 +11,48 @@ pub(crate) struct CheckpointChunks {
     pub(crate) chunks: Vec<(u64, ChunkPlace)>,
     /// One is damaged, and no checkpoint has begun since.
     pub(crate) is_damaged: bool,
+    /// The generation of the last durable checkpoint, of the last one that began, and of the one that somebody waits for.
+    durable: u64,
+    begun: u64,
+    awaited: u64,
 }
 
 impl CheckpointChunks {
+    pub(crate) const fn generation(&self) -> u64 {
+        self.durable
+    }
+
+    /// A checkpoint must store the state as it is now.
+    pub(crate) const fn request(&mut self) {
+        self.awaited = self.begun + 1;
+    }
+
+    /// A part of the last checkpoint, or an anchor, is corrupt. The next one refers to none of its chunks, and writes both anchors.
+    pub(crate) const fn replace(&mut self) {
+        self.is_damaged = true;
+        self.request();
+    }
+
+    pub(crate) const fn is_requested(&self) -> bool {
+        self.awaited > self.begun
+    }
+
+    pub(crate) const fn begin(&mut self, generation: u64) {
+        (self.begun, self.is_damaged) = (generation, false);
+    }
+
+    /// The generation that meets all requests so far, and that includes any checkpoint in progress.
+    pub(crate) fn owed(&self) -> u64 {
+        self.awaited.max(self.begun)
+    }
+
+    pub(crate) const fn is_writing(&self) -> bool {
+        self.begun > self.durable
+    }
+
     /// A checkpoint is durable, or was loaded.
     pub(crate) fn set(&mut self, generation: u64, table: &[ChunkPlace], directory: Option<&Directory>) {
+        (self.durable, self.begun) = (generation, generation);
         let listed = directory.iter().flat_map(|directory| &directory.chunks);
         let listed = listed.map(
             |&DirectoryChunk {

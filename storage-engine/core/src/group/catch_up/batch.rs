@@ -10,6 +10,7 @@ use cairn_format::portion::{Portion, Row};
 use super::cut::{cut, record_blocks};
 use super::pull::reply_cost;
 use crate::disk::Shared;
+use crate::group::lost::note_received;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
 
@@ -126,6 +127,7 @@ impl Batches {
             return None;
         }
         for (portion, payload) in records {
+            note_received(shared, group, &portion, &payload);
             batch.last = shared.log.push(Record::StageBlocks {
                 group,
                 portion: portion.clone(),

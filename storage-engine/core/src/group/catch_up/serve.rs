@@ -304,12 +304,18 @@ impl Group {
         }
     }
 
-    /// What was lost of the data is found, or will not be: then the stream ends, and the peer asks again.
+    /// The repair of a row has ended. Lost blocks are sent as placeholders. Without a verdict the stream ends, and the peer asks again.
     pub(in crate::group) fn catch_up_repaired(&mut self, shared: &mut Shared, row: StateRow, outcome: RepairOutcome) {
-        if let RepairOutcome::Found(blocks) = outcome {
-            self.complete_row(shared, row, blocks.concat().into());
-        } else if let Some((place, _)) = self.serving.answer(row.serial) {
-            self.end_streams(shared, Some(self.serving.streams[place].replica));
+        let Some((place, _)) = self.serving.answer(row.serial) else {
+            return;
+        };
+        let to: ReplicaId = self.serving.streams[place].replica;
+        match outcome {
+            RepairOutcome::Found(blocks) => self.complete_row(shared, row, blocks.concat().into()),
+            RepairOutcome::Lost { blocks, .. } if self.takes_placeholders(shared, to) => {
+                self.complete_row(shared, row, blocks.concat().into());
+            }
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(shared, Some(to)),
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::crc32c;
+use cairn_format::lost::is_placeholder;
 
 use super::evidence::Evidence;
 use super::trail::{ExpectedBlock, Trail, Unreadable};
@@ -87,7 +88,9 @@ impl TailCheck {
                 return Ok(());
             };
             let computed = crc32c(content);
-            if computed != expected && !mutated!(seeded, TailPayloadUnchecked) {
+            let is_as_written: bool = computed == expected
+                || (is_placeholder(content, expected) && !mutated!(seeded, PlaceholderTakenForTorn));
+            if !is_as_written && !mutated!(seeded, TailPayloadUnchecked) {
                 let reason = format!(
                     "its payload at disk block {block} has the checksum {computed:#010x} instead of {expected:#010x}"
                 );

@@ -81,7 +81,8 @@ pub(super) struct Plan {
     pub(super) generation: u64,
     pub(super) begins: LogBeginning,
     pub(super) listing: Listing,
-    /// Whether the last stage is needed: this checkpoint or the one before has a directory, or this one has a state transfer.
+    /// Whether the last stage is needed: this checkpoint or the one before has a directory, or this one has a state transfer or
+    /// replaces a corrupt one.
     pub(super) mirrors: bool,
 }
 

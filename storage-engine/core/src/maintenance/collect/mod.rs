@@ -19,6 +19,7 @@
 //!
 //! # Moving a block
 //! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
+//!    If the repair finds it lost, its placeholder is moved the next time (RFC 0017).
 //! 2. It is written durably to the cold head.
 //! 3. If the map still has the old location, a *moved* record is appended to the log, and the map gets the new location.
 //!
@@ -60,7 +61,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::chunk::{self, ChunkInfo, ChunkKind, chunk_blocks};
 use cairn_format::frame::MovedRun;
@@ -411,6 +412,8 @@ impl Collector {
         blocks.retain(|(moving, new)| {
             let (new, count) = (*new, moving.blocks());
             let is_moved = match groups.get_mut(&moving.group) {
+                // It was repaired while its placeholder was written, or may be soon.
+                Some(_) if moving.is_lost && !shared.stays_lost(moving.from) => Ok(false),
                 Some(group) => group.relocate(&moving.named(), new, shared.segments.live.as_ref()),
                 None => Ok(false),
             };
@@ -420,6 +423,12 @@ impl Collector {
                     shared.segments.gone(DiskRun::new(moving.from, count));
                     shared.segments.born(DiskRun::new(new, count));
                     moved += count;
+                    if moving.is_lost {
+                        shared
+                            .repairs
+                            .lost
+                            .insert(moving.group, moving.lba, moving.birth, LogIndex(0));
+                    }
                     note_moved(runs.entry(moving.group).or_default(), moving, new);
                 }
                 Err(_) => load_for(shared, groups, &moving.named()),

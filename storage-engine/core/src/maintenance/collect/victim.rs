@@ -15,6 +15,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::chunk::{self, ChunkKind};
 use cairn_format::entry::EntryHeader;
 use cairn_format::frame::{self, FrameRecord};
+use cairn_format::lost::{is_placeholder, placeholder};
 use cairn_format::moved::{self, MOVED_BLOCKS_MAX, Stamp};
 use cairn_format::peer::RepairSource;
 use cairn_format::portion::RowContent;
@@ -29,6 +30,7 @@ use crate::disk::{Shared, blocks_match};
 use crate::event::DiskFault;
 use crate::group::{Moving, Named};
 use crate::map::{DiskRun, LeafId};
+use crate::mutation::mutated;
 
 /// Live blocks that lie so close together are read with one read: what lies between takes less time than another read.
 const GAP_BLOCKS_MAX: u64 = 16;
@@ -404,7 +406,8 @@ impl Victim {
         self.stretches.clear();
     }
 
-    /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time.
+    /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A block that
+    /// has turned out to be lost is replaced by its placeholder then, but only for the sake of its segment.
     fn repair(&mut self, shared: &mut Shared, groups: &Groups, moving: Moving, data: Option<Bytes>) {
         if !moving.is_from_map {
             return self.named.push_back(Named {
@@ -412,11 +415,28 @@ impl Victim {
                 ..moving.named()
             });
         }
-        self.is_damaged = true;
-        let Some(group) = groups.get(&moving.group) else { return };
-        let Some(source) = group.source_of(moving.lba) else {
+        let replica = groups.get(&moving.group);
+        let Some((group, source)) = replica.and_then(|group| Some((group, group.source_of(moving.lba)?))) else {
+            self.is_damaged = true;
             return;
         };
+        let is_replaced: bool = data.as_ref().is_some_and(|data| is_placeholder(data, moving.crcs[0]));
+        if is_replaced {
+            shared.note_placeholder(moving.group, moving.from);
+        }
+        let is_in_the_way: bool = self.segment.is_some() && shared.has_long_failed(moving.from);
+        let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
+        if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
+            let data: Bytes = placeholder(moving.crcs[0]);
+            return self.batch.push((
+                Moving {
+                    is_lost: true,
+                    ..moving
+                },
+                data,
+            ));
+        }
+        self.is_damaged = true;
         let loss = Loss {
             group: moving.group,
             at: if matches!(source, RepairSource::Volume) {

@@ -35,16 +35,18 @@ impl ChunkScrub {
         })
     }
 
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
+    /// Returns whether the chunk is corrupt.
+    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> bool {
         let Some((generation, ChunkPlace { block, .. })) = self.unread.pop() else {
-            return;
+            return false;
         };
         let found = result.as_ref().ok().and_then(|bytes| chunk::decode(bytes).ok());
-        if found
-            .is_none_or(|(info, _)| (info.disk, info.block, info.generation) != (shared.config.disk, block, generation))
-        {
+        let own = (shared.config.disk, block, generation);
+        let is_corrupt: bool = found.is_none_or(|(info, _)| (info.disk, info.block, info.generation) != own);
+        if is_corrupt {
             tracing::warn!(disk = %shared.config.disk, offset = block * BLOCK_BYTES, "the last checkpoint is corrupt: writing a new one");
-            (shared.checkpointed.is_damaged, shared.wants_checkpoint) = (true, true);
+            shared.checkpointed.replace();
         }
+        is_corrupt
     }
 }

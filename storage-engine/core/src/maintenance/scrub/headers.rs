@@ -62,12 +62,17 @@ impl HeaderScrub {
         Some(ReadRange { offset, length })
     }
 
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
-        let Some(own) = self.segments.front_mut() else { return };
-        if !result.as_ref().is_ok_and(|bytes| own.follow(shared, bytes)) {
+    /// Returns whether a header is known to be corrupt.
+    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> bool {
+        let Some(own) = self.segments.front_mut() else {
+            return false;
+        };
+        let is_flawed: bool = !result.as_ref().is_ok_and(|bytes| own.follow(shared, bytes));
+        if is_flawed {
             own.end = own.sequence;
             shared.header_damaged_in(own.begins.sequence, own.offset);
         }
+        is_flawed && result.is_ok()
     }
 }
 

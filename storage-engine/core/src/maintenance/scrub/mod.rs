@@ -8,7 +8,8 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. The [`headers`] of the log and the [`chunks`] of the checkpoint are read first.
+//! pass may or may not be included. The commands in the meta group's log count as its blocks. All that a start reads comes first
+//! ([`structures`]), and the pass ends only when its repairs are durable ([`ending`]). So after a clean scrub, a start succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! # Why it is safe
@@ -17,23 +18,30 @@
 //!
 //! # Cost
 //! Randomly written data lies in stretches of one block. Each is a read, and disks limit IOPS as well as throughput. So a read counts
-//! as at least [`READ_BYTES_MIN`] against the rate. Up to [`STRETCHES_MAX`] reads start together, because a wake-up for each would cost
+//! as at least [`pass::READ_BYTES_MIN`] against the rate. Up to [`pass::STRETCHES_MAX`] reads start together, because a wake-up for each would cost
 //! a client a fifth of its writes on a machine with two CPUs. A pass pauses while one of its blocks is being repaired.
 //!
-//! On a disk with clients, a pass also keeps to a share of the disk's time, whatever its rate: it pauses [`PAUSE_RATIO`] times as long as
-//! its last reads took, and starts only as many together as take [`BATCH_TIME`].
+//! On a disk with clients, a pass also keeps to a share of the disk's time, whatever its rate: it pauses [`pass::PAUSE_RATIO`] times as long as
+//! its last reads took, and starts only as many together as take [`pass::BATCH_TIME`].
 
+mod anchors;
 mod chunks;
+mod ending;
 mod headers;
+mod pages;
+mod pass;
 mod stretch;
+mod structures;
+pub(crate) mod superblocks;
+mod unused;
+pub(crate) mod verify;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_format::peer::RepairSource;
 
 use crate::config::ScrubSettings;
 use crate::disk::repair::ask::Loss;
@@ -43,16 +51,11 @@ use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, Scru
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
-use chunks::ChunkScrub;
-use headers::HeaderScrub;
+use ending::Ending;
+use pass::{Batch, Found, Pass, READ_BYTES_MIN, ScrubStep};
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
+use superblocks::SuperblockScrub;
 
-/// Stretches that are read together.
-const STRETCHES_MAX: usize = 16;
-/// The blocks of all of them: 256 KiB, little enough not to be felt by who reads beside it.
-const BLOCKS_MAX: usize = 64;
-/// What a read counts as if it is shorter.
-const READ_BYTES_MIN: u32 = 16 << 10;
 /// The pace of a pass that was asked for where none is set, in bytes a second.
 const ASKED_BYTES_PER_S: u64 = 32 << 20;
 /// After its start a disk has better things to do.
@@ -64,58 +67,10 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A pace is kept over this time: what could not be read in time is made up for no further back.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
-/// Among clients, a pass takes a tenth of the disk's time.
-const PAUSE_RATIO: u32 = 9;
-/// A read that took very long met a stall, and says nothing about its cost.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// What a client may have to wait behind one batch.
-const BATCH_TIME: Duration = Duration::from_millis(10);
-
-/// What is known of a stretch that is read.
-enum Found {
-    /// It has not come from the disk.
-    Nothing,
-    Whole,
-    /// Some block does not match, or could not be read.
-    Damaged(Option<Bytes>),
-}
-
-/// Stretches that are read together, in the order of the pass.
-struct Batch {
-    /// The number of the first one's read; those of the others follow.
-    first: u64,
-    stretches: VecDeque<(ScrubStretch, Found)>,
-}
-
-enum ScrubStep {
-    Ready,
-    /// Headers of the log are being read.
-    ReadingLog,
-    ReadingCheckpoint,
-    Reading(Batch),
-    /// A block of the first stretch is being repaired.
-    Repairing(Batch),
-}
-
-struct Pass {
-    began: Timestamp,
-    bytes_per_s: u64,
-    headers: HeaderScrub,
-    chunks: ChunkScrub,
-    origin: ScrubPlace,
-    at: ScrubPlace,
-    has_wrapped: bool,
-    blocks: u64,
-    blocks_expected: u64,
-    damage_before: DamageCounts,
-    step: ScrubStep,
-    /// Nothing is read before.
-    next: Timestamp,
-    /// When the last reads started.
-    read_at: Timestamp,
-    /// How many the next batch may have.
-    stretches_max: usize,
-}
+/// The pause of a pass that waits for something other than its reads.
+const POLL_AFTER: Duration = Duration::from_millis(2);
+/// A pass waits while so many write-backs do, or they would overflow and be dropped.
+const WRITE_BACKS_WAITING_MAX: usize = 1024;
 
 /// The scrubbing of one disk.
 pub(crate) struct Scrub {
@@ -126,75 +81,7 @@ pub(crate) struct Scrub {
     /// When the next pass begins by itself.
     due: Timestamp,
     last: Option<(ScrubReport, Timestamp)>,
-}
-
-impl Pass {
-    /// The next stretches; none when the pass has come around.
-    fn next_stretches(&mut self, groups: &BTreeMap<GroupId, Group>) -> Result<Vec<ScrubStretch>, MissingLeaves> {
-        loop {
-            let mut stretches: Vec<ScrubStretch> = Vec::new();
-            let (mut from, mut left) = (self.at, BLOCKS_MAX);
-            while stretches.len() < self.stretches_max && left > 0 {
-                let found = match ScrubStretch::find(groups, from, left) {
-                    Err(missing) if stretches.is_empty() => {
-                        self.at = missing.searched;
-                        return Err(missing);
-                    }
-                    found => found.ok().flatten(),
-                };
-                let Some(stretch) = found.filter(|next| !self.has_wrapped || next.place() < self.origin) else {
-                    break;
-                };
-                from = stretch.end();
-                left -= stretch.blocks();
-                stretches.push(stretch);
-            }
-            if !stretches.is_empty() || self.has_wrapped {
-                return Ok(stretches);
-            }
-            self.has_wrapped = true;
-            self.at = ScrubPlace::in_volume(GroupId(0), Lba(0));
-        }
-    }
-
-    /// So long takes what is read, at the pace of the pass.
-    fn time_for(&self, stretches: &[ScrubStretch]) -> Duration {
-        let bytes = stretches.iter().map(|stretch| stretch.bytes().max(READ_BYTES_MIN));
-        Duration::from_secs_f64(f64::from(bytes.sum::<u32>()) / self.bytes_per_s.max(1) as f64)
-    }
-
-    /// The last reads have ended.
-    fn yield_to_clients(&mut self, shared: &Shared) {
-        let took: Duration = shared.now.since(self.read_at);
-        let has_clients: bool =
-            shared.throttle.has_clients(shared.now) && !mutated!(shared.seeded, ScrubIgnoresClients);
-        if has_clients {
-            self.next = self.next.max(shared.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));
-        }
-        self.stretches_max = if has_clients && took > BATCH_TIME {
-            self.stretches_max.div_ceil(2)
-        } else {
-            (self.stretches_max + 1).min(STRETCHES_MAX)
-        };
-    }
-
-    fn advance(&mut self, stretch: &ScrubStretch) {
-        self.at = stretch.end();
-        self.blocks += stretch.blocks() as u64;
-    }
-
-    fn report(&self, now: Timestamp, damage: DamageCounts) -> ScrubReport {
-        let before = self.damage_before;
-        ScrubReport {
-            blocks: self.blocks,
-            damage: DamageCounts {
-                found: damage.found - before.found,
-                repaired: damage.repaired - before.repaired,
-                unrepairable: damage.unrepairable - before.unrepairable,
-            },
-            took: now.since(self.began),
-        }
-    }
+    pub(crate) superblocks: SuperblockScrub,
 }
 
 impl Scrub {
@@ -205,13 +92,28 @@ impl Scrub {
             serial: 0,
             due: now.after(FIRST_AFTER.min(settings.every)),
             last: None,
+            superblocks: SuperblockScrub::new(None, now),
+        }
+    }
+
+    /// One that verifies a single replica as fast as it can, and numbers its reads from `serial` on.
+    fn of_replica(shared: &Shared, group: GroupId, serial: u64) -> Self {
+        let settings: ScrubSettings = ScrubSettings {
+            bytes_per_s: 0,
+            ..ScrubSettings::default()
+        };
+        let origin: ScrubPlace = ScrubPlace::in_volume(group, Lba(0));
+        Self {
+            pass: Some(Pass::new(shared, origin, u64::MAX, Some(group))),
+            serial,
+            ..Self::new(settings, shared.now)
         }
     }
 
     /// When there is something to do next.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         match &self.pass {
-            Some(pass) => matches!(pass.step, ScrubStep::Ready).then_some(pass.next),
+            Some(pass) => matches!(pass.step, ScrubStep::Ready | ScrubStep::Ending(_)).then_some(pass.next),
             None => (self.settings.bytes_per_s > 0).then_some(self.due),
         }
     }
@@ -240,62 +142,52 @@ impl Scrub {
             .map_or((GroupId(0), 0), |(number, group)| (*number, group.map().size_blocks()));
         let origin = ScrubPlace::in_volume(group, Lba(shared.random_below(size)));
         self.due = now.after(self.settings.every.max(EVERY_MIN));
-        self.pass = Some(Pass {
-            began: now,
-            bytes_per_s,
-            headers: HeaderScrub::new(shared),
-            chunks: ChunkScrub::new(shared),
-            origin,
-            at: origin,
-            has_wrapped: false,
-            blocks: 0,
-            blocks_expected: groups.values().map(|group| group.map().space().stored()).sum(),
-            damage_before: shared.repairs.totals(),
-            step: ScrubStep::Ready,
-            next: now,
-            read_at: now,
-            stretches_max: STRETCHES_MAX,
-        });
+        let mut pass: Pass = Pass::new(shared, origin, bytes_per_s, None);
+        pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
+        self.pass = Some(pass);
+        self.superblocks.damage = DamageCounts::default();
+        self.superblocks.begin(shared);
     }
 
-    /// Begins what is due: a pass, or its next read.
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) {
-        let now = shared.now;
-        if self.pass.is_none() && self.settings.bytes_per_s > 0 && now >= self.due {
+    /// Begins what is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a page of their map.
+    #[inline]
+    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, stopped: usize) {
+        if self.pass.is_none() && self.settings.bytes_per_s > 0 && shared.now >= self.due {
             self.begin(shared, groups, self.settings.bytes_per_s);
         }
+        if self.pass.as_ref().is_some_and(|pass| shared.now >= pass.next) {
+            self.read_next(shared, groups);
+            self.end_if_durable(shared, stopped as u64);
+        }
+    }
+
+    fn read_next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) {
+        let now = shared.now;
         let Some(pass) = self.pass.as_mut().filter(|pass| matches!(pass.step, ScrubStep::Ready)) else {
             return;
         };
-        if now < pass.next {
-            return;
-        }
         pass.read_at = now;
         let since: Timestamp = if now.since(pass.next) > CATCH_UP_MAX {
             now
         } else {
             pass.next
         };
-        let of_log = pass.headers.next(shared).map(|range| (range, ScrubStep::ReadingLog));
-        if let Some((ReadRange { offset, length }, step)) =
-            of_log.or_else(|| Some((pass.chunks.next(shared)?, ScrubStep::ReadingCheckpoint)))
-        {
+        if let Some(ReadRange { offset, length }) = pass.structures.as_mut().and_then(|own| own.next(shared, groups)) {
             self.serial += 1;
-            pass.step = step;
-            pass.next = since.after(Duration::from_secs_f64(
-                f64::from(length) / pass.bytes_per_s.max(1) as f64,
-            ));
-            return shared.read(
-                offset,
-                length,
-                ReadPurpose::Scrub {
-                    group: GroupId(0),
-                    serial: self.serial,
-                },
-            );
+            (pass.step, pass.next) = (ScrubStep::ReadingStructures, since.after(pass.time_for(length)));
+            let (group, serial): (GroupId, u64) = (GroupId(0), self.serial);
+            return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
+        }
+        pass.structures.take_if(|structures| structures.is_done());
+        if pass.structures.is_some() || shared.repairs.write_backs() > WRITE_BACKS_WAITING_MAX {
+            pass.next = now.after(POLL_AFTER);
+            return;
         }
         let stretches = match pass.next_stretches(groups) {
-            Ok(stretches) if stretches.is_empty() => return self.end(shared),
+            Ok(stretches) if stretches.is_empty() => {
+                pass.step = ScrubStep::Ending(Ending::new(now));
+                return;
+            }
             Ok(stretches) => stretches,
             Err(MissingLeaves { group, leaves, .. }) => {
                 if let Some(state) = groups.get(&group) {
@@ -304,7 +196,8 @@ impl Scrub {
                 return;
             }
         };
-        pass.next = since.after(pass.time_for(&stretches));
+        let bytes = stretches.iter().map(|stretch| stretch.bytes().max(READ_BYTES_MIN));
+        pass.next = since.after(pass.time_for(bytes.sum()));
         let first = self.serial + 1;
         for stretch in &stretches {
             self.serial += 1;
@@ -312,15 +205,38 @@ impl Scrub {
             let purpose = ReadPurpose::Scrub { group, serial };
             shared.read(stretch.block * BLOCK_BYTES, stretch.bytes(), purpose);
         }
+        let unread = |stretch: ScrubStretch| (stretch, Found::Nothing);
         pass.step = ScrubStep::Reading(Batch {
             first,
-            stretches: stretches.into_iter().map(|stretch| (stretch, Found::Nothing)).collect(),
+            stretches: stretches.into_iter().map(unread).collect(),
         });
     }
 
-    fn end(&mut self, shared: &mut Shared) {
-        let Some(pass) = self.pass.take() else { return };
-        let report = pass.report(shared.now, shared.repairs.totals());
+    fn end_if_durable(&mut self, shared: &mut Shared, stopped: u64) {
+        let Some(pass) = &mut self.pass else { return };
+        let ScrubStep::Ending(ending) = &mut pass.step else {
+            return;
+        };
+        let Some(is_repaired) = ending
+            .outcome(shared, stopped == 0)
+            .filter(|_| !self.superblocks.is_busy())
+        else {
+            pass.next = shared.now.after(POLL_AFTER);
+            return;
+        };
+        let Some(pass) = self.pass.take().filter(|pass| pass.only.is_none()) else {
+            return;
+        };
+        if pass.overflows_before == shared.repairs.lost.overflows() {
+            shared.repairs.lost.complete();
+        }
+        let mut report: ScrubReport = pass.report(shared);
+        let repaired: u64 = pass.corrupt_structures * u64::from(is_repaired);
+        let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
+        let superblocks: DamageCounts = self.superblocks.damage;
+        report.damage.found += superblocks.found + stopped;
+        report.damage.repaired += superblocks.repaired + repaired;
+        report.damage.unrepairable += superblocks.unrepairable + unrepaired + stopped;
         let disk = shared.config.disk;
         tracing::info!(
             %disk, blocks = report.blocks, found = report.damage.found, repaired = report.damage.repaired,
@@ -333,24 +249,24 @@ impl Scrub {
         });
     }
 
-    /// A stretch has come from the disk.
+    /// A read has come from the disk. That of another pass is ignored.
     pub(crate) fn read(
         &mut self,
         shared: &mut Shared,
-        groups: &BTreeMap<GroupId, Group>,
+        groups: &mut BTreeMap<GroupId, Group>,
         serial: u64,
-        result: Result<Bytes, DiskFault>,
+        result: &Result<Bytes, DiskFault>,
     ) {
         let Some(pass) = self.pass.as_mut() else { return };
-        if matches!(pass.step, ScrubStep::ReadingLog) && serial == self.serial {
+        if matches!(pass.step, ScrubStep::ReadingStructures) && serial == self.serial {
             pass.step = ScrubStep::Ready;
             pass.yield_to_clients(shared);
-            return pass.headers.read(shared, &result);
-        }
-        if matches!(pass.step, ScrubStep::ReadingCheckpoint) && serial == self.serial {
-            pass.step = ScrubStep::Ready;
-            pass.yield_to_clients(shared);
-            return pass.chunks.read(shared, &result);
+            let is_corrupt: bool = pass
+                .structures
+                .as_mut()
+                .is_some_and(|own| own.read(shared, groups, result));
+            pass.corrupt_structures += u64::from(is_corrupt);
+            return;
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {
             return;
@@ -360,8 +276,8 @@ impl Scrub {
             return;
         };
         *found = match result {
-            Ok(data) if blocks_match(&data, &stretch.crcs) || mutated!(shared.seeded, ScrubUnchecked) => Found::Whole,
-            result => Found::Damaged(result.ok()),
+            Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(shared.seeded, ScrubUnchecked) => Found::Whole,
+            result => Found::Damaged(result.as_ref().ok().cloned()),
         };
         if !batch.stretches.iter().any(|(_, found)| matches!(found, Found::Nothing)) {
             pass.yield_to_clients(shared);
@@ -383,7 +299,7 @@ impl Scrub {
             batch.stretches.pop_front();
         }
         let blocks = pass.blocks - before;
-        if blocks > 0 {
+        if blocks > 0 && pass.only.is_none() {
             shared.report(Report::Scrubbed { blocks, is_over: false });
         }
         let Some((stretch, found)) = batch.stretches.front_mut() else {
@@ -392,21 +308,14 @@ impl Scrub {
         let Some(group) = groups.get(&stretch.group) else {
             return;
         };
-        let loss = Loss {
-            group: stretch.group,
-            source: RepairSource::Volume,
-            at: stretch.lba.0,
-            block: stretch.block,
-            crcs: stretch.crcs.clone(),
-            data: match found {
-                Found::Damaged(data) => data.take(),
-                Found::Nothing | Found::Whole => None,
-            },
-        };
+        let loss: Loss = stretch.loss(match found {
+            Found::Damaged(data) => data.take(),
+            Found::Nothing | Found::Whole => None,
+        });
         self.serial += 1;
-        let serial = self.serial;
+        let (serial, is_verifying): (u64, bool) = (self.serial, pass.only.is_some());
         pass.step = ScrubStep::Repairing(batch);
-        group.find_lost(shared, &loss, Consumer::Scrub { serial });
+        group.find_lost(shared, &loss, Consumer::Scrub { serial, is_verifying });
     }
 
     /// A repair has ended. What is lost is counted and passed over; what could not be found yet is read again.
@@ -423,10 +332,14 @@ impl Scrub {
         let ScrubStep::Repairing(batch) = &mut pass.step else {
             return;
         };
-        if *outcome == RepairOutcome::Unanswered {
-            pass.step = ScrubStep::Ready;
-            pass.next = shared.now.after(AGAIN_AFTER);
-            return;
+        match outcome {
+            RepairOutcome::Unanswered => {
+                pass.step = ScrubStep::Ready;
+                pass.next = shared.now.after(AGAIN_AFTER);
+                return;
+            }
+            RepairOutcome::Lost { count, .. } => pass.lost_blocks += count,
+            RepairOutcome::Found(_) => {}
         }
         if let Some((_, found)) = batch.stretches.front_mut() {
             *found = Found::Whole;
@@ -447,7 +360,7 @@ impl Scrub {
     pub(crate) fn status(&self, shared: &Shared) -> ScrubStatus {
         let now = shared.now;
         ScrubStatus {
-            running: self.pass.as_ref().map(|pass| pass.report(now, shared.repairs.totals())),
+            running: self.pass.as_ref().map(|pass| pass.report(shared)),
             bytes_per_s: self
                 .pass
                 .as_ref()

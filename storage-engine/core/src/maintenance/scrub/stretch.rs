@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 
+use cairn_format::peer::RepairSource;
+
+use crate::disk::repair::ask::Loss;
 use crate::group::Group;
 use crate::map::{BlockMap, MapRun, Missing, Owner};
 
@@ -34,11 +38,13 @@ pub(super) struct MissingLeaves {
     pub(super) searched: ScrubPlace,
 }
 
-/// Blocks that lie together on the disk.
+/// Blocks that lie together on the disk: of a volume, or the payload of a command of the meta group.
 pub(super) struct ScrubStretch {
     pub(super) group: GroupId,
     owner: Owner,
-    pub(super) lba: Lba,
+    source: RepairSource,
+    /// Or the command's index.
+    lba: Lba,
     /// The disk's.
     pub(super) block: u64,
     pub(super) crcs: Vec<u32>,
@@ -49,11 +55,22 @@ impl ScrubStretch {
     pub(super) fn find(
         groups: &BTreeMap<GroupId, Group>,
         from: ScrubPlace,
+        last: GroupId,
         blocks_max: usize,
     ) -> Result<Option<Self>, MissingLeaves> {
         let ScrubPlace { group, owner, lba } = from;
-        for (number, state) in groups.range(group..) {
+        for (number, state) in groups.range(group..).take_while(|(number, _)| **number <= last) {
             let is_first = *number == group;
+            if let Some((index, source, block, crcs)) = state.command_from(if is_first { lba.0 } else { 0 }) {
+                return Ok(Some(Self {
+                    group: *number,
+                    owner: Owner::Head,
+                    source,
+                    lba: Lba(index),
+                    block,
+                    crcs,
+                }));
+            }
             for one in state.map().owners().filter(|one| !is_first || *one >= owner) {
                 let lba: Lba = if is_first && one == owner { lba } else { Lba(0) };
                 let waiting = |lba: Lba, leaves: Missing| MissingLeaves {
@@ -87,6 +104,7 @@ impl ScrubStretch {
             MapRun::Data { lba, block, crcs, .. } => Some(Self {
                 group,
                 owner,
+                source: RepairSource::Volume,
                 lba,
                 block: block.0,
                 crcs: crcs.iter().take(blocks_max).copied().collect(),
@@ -95,7 +113,7 @@ impl ScrubStretch {
         })
     }
 
-    pub(super) fn place(&self) -> ScrubPlace {
+    fn place(&self) -> ScrubPlace {
         ScrubPlace {
             group: self.group,
             owner: self.owner,
@@ -105,17 +123,42 @@ impl ScrubStretch {
 
     pub(super) fn end(&self) -> ScrubPlace {
         ScrubPlace {
-            lba: Lba(self.lba.0 + self.blocks() as u64),
+            lba: Lba(self.lba.0 + self.volume_blocks().max(1)),
             ..self.place()
         }
     }
 
-    pub(super) const fn blocks(&self) -> usize {
-        self.crcs.len()
+    /// Its part before a place, so that no block is counted twice.
+    pub(super) fn before(mut self, end: ScrubPlace) -> Option<Self> {
+        if self.place() < end && end < self.end() {
+            self.crcs.truncate(usize::try_from(end.lba.0 - self.lba.0).ok()?);
+        }
+        (self.place() < end).then_some(self)
     }
 
-    #[allow(clippy::cast_possible_truncation, reason = "at most 256 KiB")]
+    /// 0 for a command.
+    pub(super) fn volume_blocks(&self) -> u64 {
+        self.crcs.len() as u64 * u64::from(self.source == RepairSource::Volume)
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB")]
     pub(super) const fn bytes(&self) -> u32 {
-        (self.blocks() as u64 * BLOCK_BYTES) as u32
+        (self.crcs.len() as u64 * BLOCK_BYTES) as u32
+    }
+
+    /// For its repair, with what the disk gave.
+    pub(super) fn loss(&self, data: Option<Bytes>) -> Loss {
+        Loss {
+            group: self.group,
+            source: self.source,
+            at: if self.source == RepairSource::Volume {
+                self.lba.0
+            } else {
+                0
+            },
+            block: self.block,
+            crcs: self.crcs.clone(),
+            data,
+        }
     }
 }

@@ -1,0 +1,83 @@
+//! What repairs have found out about blocks of volumes, on its way to the list of lost blocks.
+//!
+//! A repair knows a block by its place on the disk, and the list by its birth. Only the map knows both, and its leaf may be evicted.
+
+use bytes::Bytes;
+use cairn_api::ids::GroupId;
+use cairn_format::peer::RepairSource;
+
+use super::ask::PATIENCE;
+use crate::disk::Shared;
+use crate::time::Timestamp;
+
+/// Findings that wait: the blocks of all repairs that can be under way.
+const WAITING_MAX: usize = 4096;
+
+/// What was found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    /// A peer has asked for the block, and it is corrupt here too. Nobody has been asked for it yet.
+    Suspect,
+    Lost,
+    Intact,
+}
+
+/// About one block.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Finding {
+    pub(crate) group: GroupId,
+    pub(crate) lba: u64,
+    /// The disk's.
+    pub(crate) block: u64,
+    pub(crate) verdict: Verdict,
+}
+
+/// The address in the volume of a block that is requested, if that is how it is requested.
+pub(super) fn address(source: RepairSource, at: u64) -> Option<u64> {
+    (source == RepairSource::Volume).then_some(at)
+}
+
+impl Shared {
+    /// The payload of an entry has no address here, and is not listed.
+    pub(super) fn note_finding(&mut self, group: GroupId, lba: Option<u64>, block: u64, verdict: Verdict) {
+        let Some(lba) = lba else { return };
+        let finding: Finding = Finding {
+            group,
+            lba,
+            block,
+            verdict,
+        };
+        let repairs = &mut self.repairs;
+        if finding.verdict == Verdict::Intact && !repairs.lost.has(finding.group) && repairs.findings.is_empty() {
+            return;
+        }
+        if repairs.findings.len() < WAITING_MAX {
+            repairs.findings.push_back(finding);
+        } else if finding.verdict == Verdict::Lost {
+            repairs.lost.truncate(finding.group);
+        }
+    }
+
+    /// A placeholder was read at this block of the disk.
+    pub(crate) fn note_placeholder(&mut self, group: GroupId, block: u64) {
+        self.repairs.known.damaged(group, block, self.now);
+        self.repairs.known.lost(block);
+    }
+
+    /// Whether a block of the disk is lost, and nothing is about to repair it.
+    pub(crate) fn stays_lost(&self, block: u64) -> bool {
+        self.repairs.known.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
+    }
+
+    /// Whether a block of the disk has been failing for so long that no transient fault explains it.
+    pub(crate) fn has_long_failed(&self, block: u64) -> bool {
+        let since: Option<Timestamp> = self.repairs.known.since(block);
+        since.is_some_and(|since| self.now.since(since) > PATIENCE)
+    }
+
+    /// Repairs a listed block with bytes from outside that match its checksum.
+    pub(crate) fn supply(&mut self, group: GroupId, lba: u64, block: u64, crc: u32, data: &Bytes) {
+        self.repairs.known.damaged(group, block, self.now);
+        self.heal(group, Some(lba), block, crc, data);
+    }
+}

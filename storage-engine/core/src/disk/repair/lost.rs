@@ -1,0 +1,260 @@
+//! The list of a disk's lost blocks, which checkpoints store (RFC 0017).
+//!
+//! No read depends on it: a lost block fails its checksum whether it is listed or not. So the list may lag, and may be truncated.
+//! `maintenance::lost` keeps it in step with the block maps.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use cairn_api::ids::{GroupId, LogIndex};
+use cairn_format::lost::{LostReplica, LostWord, WORD_BLOCKS};
+
+use crate::event::LostBlocks;
+
+/// Words of one disk: from 16 MiB of scattered blocks to 1 GiB of consecutive ones. They add less than one chunk to a checkpoint, which
+/// has that much to spare.
+const WORDS_MAX: usize = 4096;
+
+/// A word's first address and its birth.
+pub(crate) type WordKey = (u64, u64);
+
+#[derive(Default)]
+struct Losses {
+    words: BTreeMap<WordKey, LostWord>,
+    is_truncated: bool,
+    /// The list's version at the last change.
+    version: u64,
+    shown: LostBlocks,
+    /// The version and the applied index that `shown` is of.
+    shown_at: (u64, u64),
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct LostList {
+    groups: BTreeMap<GroupId, Losses>,
+    words: usize,
+    /// Raised by each change.
+    version: u64,
+    /// The version that the last checkpoint began with.
+    saved: u64,
+    /// Losses that did not fit.
+    overflows: u64,
+}
+
+const fn key_and_bit(lba: u64, birth: u64) -> (WordKey, u64) {
+    ((lba - lba % WORD_BLOCKS, birth), 1 << (lba % WORD_BLOCKS))
+}
+
+impl LostList {
+    /// As a checkpoint has it.
+    pub(crate) fn from_table(replicas: &[LostReplica]) -> Self {
+        let losses = |replica: &LostReplica| Losses {
+            words: BTreeMap::from_iter(replica.words.iter().map(|word| ((word.lba, word.birth), *word))),
+            is_truncated: replica.is_truncated,
+            version: 1,
+            ..Losses::default()
+        };
+        let groups: BTreeMap<GroupId, Losses> = replicas.iter().map(|own| (own.group, losses(own))).collect();
+        Self {
+            words: groups.values().map(|losses| losses.words.len()).sum(),
+            groups,
+            version: 1,
+            saved: 1,
+            overflows: 0,
+        }
+    }
+
+    /// For a checkpoint that begins.
+    pub(crate) fn save(&mut self) -> Vec<LostReplica> {
+        self.saved = self.version;
+        let replicas = self.groups.iter().map(|(group, losses)| LostReplica {
+            group: *group,
+            is_truncated: losses.is_truncated,
+            words: losses.words.values().copied().collect(),
+        });
+        replicas
+            .filter(|replica| replica.is_truncated || !replica.words.is_empty())
+            .collect()
+    }
+
+    /// Whether a checkpoint has begun since the last change.
+    pub(crate) const fn is_saved(&self) -> bool {
+        self.saved == self.version
+    }
+
+    /// Whether each replica reports its list as it is.
+    pub(crate) fn is_shown(&self) -> bool {
+        self.groups.values().all(|losses| losses.shown_at.0 == losses.version)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    pub(crate) fn has(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
+    }
+
+    /// The groups from this one on that have a list.
+    pub(crate) fn groups_from(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
+        self.groups.range(group..).map(|(group, _)| *group)
+    }
+
+    /// A group's first word after a key, or from it on.
+    pub(crate) fn word(&self, group: GroupId, from: Bound<WordKey>) -> Option<LostWord> {
+        let (_, word) = self.groups.get(&group)?.words.range((from, Bound::Unbounded)).next()?;
+        Some(*word)
+    }
+
+    /// The births of the lost blocks at an address.
+    pub(crate) fn births_at(&self, group: GroupId, lba: u64) -> impl Iterator<Item = u64> {
+        let ((first, _), bit): (WordKey, u64) = key_and_bit(lba, 0);
+        let words = self.groups.get(&group).into_iter();
+        let words = words.flat_map(move |losses| losses.words.range((first, 0)..=(first, u64::MAX)));
+        words.filter_map(move |(_, word)| (word.mask & bit != 0).then_some(word.birth))
+    }
+
+    /// A block is lost. The map has it once `entry` is applied.
+    pub(crate) fn insert(&mut self, group: GroupId, lba: u64, birth: u64, entry: LogIndex) {
+        let (key, bit): (WordKey, u64) = key_and_bit(lba, birth);
+        let losses: &mut Losses = self.groups.entry(group).or_default();
+        if self.words >= WORDS_MAX && !losses.words.contains_key(&key) {
+            return self.truncate(group);
+        }
+        let word: &mut LostWord = losses.words.entry(key).or_insert_with(|| {
+            self.words += 1;
+            LostWord {
+                lba: key.0,
+                birth,
+                mask: 0,
+                entry,
+            }
+        });
+        if word.mask & bit == 0 || word.entry < entry {
+            (word.mask, word.entry) = (word.mask | bit, word.entry.max(entry));
+            self.changed(group);
+        }
+    }
+
+    /// A block is lost that cannot be listed.
+    pub(crate) fn truncate(&mut self, group: GroupId) {
+        self.overflows += 1;
+        if !std::mem::replace(&mut self.groups.entry(group).or_default().is_truncated, true) {
+            self.changed(group);
+        }
+    }
+
+    pub(crate) const fn overflows(&self) -> u64 {
+        self.overflows
+    }
+
+    /// Every lost block of the disk is listed.
+    pub(crate) fn complete(&mut self) {
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            if self
+                .groups
+                .get_mut(&group)
+                .is_some_and(|losses| std::mem::take(&mut losses.is_truncated))
+            {
+                self.changed(group);
+            }
+        }
+    }
+
+    /// A block is intact.
+    pub(crate) fn remove(&mut self, group: GroupId, lba: u64, birth: u64) {
+        let (key, bit): (WordKey, u64) = key_and_bit(lba, birth);
+        self.remove_bits(group, key, bit);
+    }
+
+    /// These blocks of a word are intact, or are gone.
+    pub(crate) fn remove_bits(&mut self, group: GroupId, key: WordKey, bits: u64) {
+        let Some(losses) = self.groups.get_mut(&group) else {
+            return;
+        };
+        let Some(word) = losses.words.get_mut(&key).filter(|word| word.mask & bits != 0) else {
+            return;
+        };
+        word.mask &= !bits;
+        if word.mask == 0 {
+            losses.words.remove(&key);
+            self.words -= 1;
+        }
+        self.changed(group);
+    }
+
+    /// The replica has left the disk, or has discarded its blocks.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        if let Some(losses) = self.groups.remove(&group) {
+            self.words -= losses.words.len();
+            self.version += 1;
+        }
+    }
+
+    fn changed(&mut self, group: GroupId) {
+        self.version += 1;
+        if let Some(losses) = self.groups.get_mut(&group) {
+            losses.version = self.version;
+        }
+    }
+
+    /// What a replica reports.
+    pub(crate) fn shown(&self, group: GroupId) -> LostBlocks {
+        self.groups
+            .get(&group)
+            .map(|losses| losses.shown.clone())
+            .unwrap_or_default()
+    }
+
+    /// The version of a group's list, if what it reports is of another version or of another applied index.
+    pub(crate) fn outdated(&self, group: GroupId, applied: u64) -> Option<u64> {
+        let losses: &Losses = self.groups.get(&group)?;
+        (losses.shown_at != (losses.version, applied)).then_some(losses.version)
+    }
+
+    /// Sets what a replica reports, as of a version and an applied index. Returns whether that has changed.
+    pub(crate) fn show(&mut self, group: GroupId, mut shown: LostBlocks, at: (u64, u64)) -> bool {
+        let Some(losses) = self.groups.get_mut(&group) else {
+            return false;
+        };
+        shown.is_truncated = losses.is_truncated;
+        let has_changed: bool = losses.shown != shown;
+        (losses.shown, losses.shown_at) = (shown, at);
+        if losses.words.is_empty() && losses.shown.is_empty() {
+            self.groups.remove(&group);
+        }
+        has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(2);
+
+    #[test]
+    fn a_checkpoint_keeps_each_version_of_a_block_apart() {
+        let mut list: LostList = LostList::default();
+        for (lba, birth) in [(70, 5), (70, 9), (71, 9)] {
+            list.insert(GROUP, lba, birth, LogIndex(0));
+        }
+        list.remove(GROUP, 71, 9);
+        assert!(!list.is_saved());
+        let loaded: LostList = LostList::from_table(&list.save());
+        assert!(list.is_saved() && loaded.is_saved());
+        assert_eq!(Vec::from_iter(loaded.births_at(GROUP, 70)), [5, 9]);
+        assert_eq!(loaded.births_at(GROUP, 71).count(), 0);
+    }
+
+    #[test]
+    fn a_full_list_says_so_until_all_losses_fit() {
+        let mut list: LostList = LostList::default();
+        (0..=WORDS_MAX as u64).for_each(|birth| list.insert(GROUP, 0, birth, LogIndex(0)));
+        (0..WORDS_MAX as u64).for_each(|birth| list.remove(GROUP, 0, birth));
+        assert!(list.save()[0].is_truncated);
+        list.complete();
+        assert_eq!(list.save(), []);
+    }
+}

@@ -1,0 +1,134 @@
+//! A replica's part in carrying lost blocks: it lists the placeholders that it stores, and sends none to an earlier release (RFC 0017).
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_api::units::BLOCK_SIZE;
+use cairn_format::checksum::crc32c;
+use cairn_format::entry::{BlockCrcs, EntryHeader};
+use cairn_format::lost::{may_have_placeholder, placeholders};
+use cairn_format::peer::PeerEntry;
+use cairn_format::portion::{Portion, RowContent};
+
+use super::Group;
+use crate::disk::Shared;
+use crate::event::Supplied;
+use crate::map::{LocatedBlock, Missing};
+use crate::mutation::mutated;
+
+/// What a replica remembers about lost blocks, beside its disk's list.
+#[derive(Default)]
+pub(super) struct Carrying {
+    /// An entry with a placeholder may be in memory.
+    has_placeholders: bool,
+    /// It is no member any more, and only supplies blocks.
+    pub(super) is_fenced: bool,
+}
+
+/// Lists the placeholders in a part of a state that was received.
+pub(super) fn note_received(shared: &mut Shared, group: GroupId, portion: &Portion, data: &Bytes) {
+    if !may_have_placeholder(data) || mutated!(shared.seeded, PlaceholderNotListed) {
+        return;
+    }
+    let mut rest: &[u8] = data;
+    for row in &portion.rows {
+        if let RowContent::Data(crcs) = &row.content {
+            for offset in placeholders(rest, crcs.iter().copied()) {
+                let lba: u64 = row.lba.0 + offset;
+                shared.repairs.lost.insert(group, lba, row.birth.get(), LogIndex(0));
+            }
+            rest = &rest[crcs.len() * BLOCK_SIZE as usize..];
+        }
+    }
+}
+
+impl Group {
+    /// Lists the placeholders in the payload of an entry.
+    #[cold]
+    pub(super) fn note_placeholders(&mut self, shared: &mut Shared, index: LogIndex, header: &Bytes, payload: &Bytes) {
+        let (first, birth, crcs): (u64, u64, Vec<u32>) = match EntryHeader::decode(header) {
+            Ok(EntryHeader::Write { lba, block_crcs, .. }) => (lba.0, index.get(), block_crcs),
+            Ok(EntryHeader::Fill { lba, skip, block_crcs }) => (lba.0 + skip, 0, block_crcs),
+            _ => return,
+        };
+        for offset in placeholders(payload, crcs.into_iter()) {
+            self.carrying.has_placeholders = true;
+            if !mutated!(shared.seeded, PlaceholderNotListed) {
+                shared
+                    .repairs
+                    .lost
+                    .insert(self.spec.group, first + offset, birth, index);
+            }
+        }
+    }
+
+    /// Whether a member may be sent placeholders. The meta group has none: a command is whole or useless.
+    pub(super) fn takes_placeholders(&self, shared: &mut Shared, to: ReplicaId) -> bool {
+        !self.is_external()
+            && !mutated!(shared.seeded, LossStopsCopies)
+            && self.address(to).is_some_and(|disk| shared.takes_placeholders(disk))
+    }
+
+    /// Whether an entry with placeholders may be proposed: no member that is connected would have to stop at it.
+    pub(super) fn all_take_placeholders(&self, shared: &mut Shared) -> bool {
+        let mut all_do: bool = true;
+        for member in self.membership.all().filter(|member| member.replica != self.replica) {
+            all_do &= !shared.links.is_up(member.disk) || self.takes_placeholders(shared, member.replica);
+        }
+        all_do
+    }
+
+    /// Whether these entries, with the payload that is in memory, may go to a member.
+    #[inline]
+    pub(super) fn may_send(&self, shared: &mut Shared, to: ReplicaId, entries: &[PeerEntry]) -> bool {
+        let has_any = |entry: &PeerEntry| {
+            BlockCrcs::of_header(&entry.header).is_ok_and(|crcs| placeholders(&entry.payload, crcs.iter()).count() > 0)
+        };
+        !self.carrying.has_placeholders || !entries.iter().any(has_any) || self.takes_placeholders(shared, to)
+    }
+
+    /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.
+    pub(crate) fn fence(&mut self) {
+        if !std::mem::replace(&mut self.carrying.is_fenced, true) {
+            tracing::info!(group = %self.spec.group, replica = %self.replica, "fenced: this replica only supplies blocks");
+            self.step_down();
+        }
+    }
+
+    /// Whether a disk could supply blocks of this volume.
+    pub(crate) fn may_be_supplied_by(&self, shared: &Shared, disk: DiskId) -> bool {
+        self.replica_on(disk).is_some() || shared.repairs.donors(self.spec.group).contains(&disk)
+    }
+
+    /// Whether the entry may still be applied here.
+    pub(crate) fn awaits(&self, index: LogIndex) -> bool {
+        (self.applied + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
+    }
+
+    pub(crate) const fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Repairs the listed blocks whose checksums these bytes match, and returns their number.
+    pub(crate) fn supply_lost(&self, shared: &mut Shared, pieces: &[Supplied]) -> Result<usize, Missing> {
+        let group: GroupId = self.spec.group;
+        let matching: Vec<(LocatedBlock, Bytes)> = self.map.look(|map| {
+            let mut matching: Vec<(LocatedBlock, Bytes)> = Vec::new();
+            for piece in pieces {
+                for (lba, data) in piece.blocks.clone().zip(piece.data.chunks_exact(BLOCK_SIZE as usize)) {
+                    let address: Range<u64> = lba..lba + 1;
+                    let births = shared.repairs.lost.births_at(group, lba);
+                    let versions = births.flat_map(|birth| map.born_at(&address, birth));
+                    let fitting = versions.filter(|(_, lost)| lost.crc == crc32c(data));
+                    matching.extend(fitting.map(|(_, lost)| (lost, piece.data.slice_ref(data))));
+                }
+            }
+            matching
+        })?;
+        for (lost, data) in &matching {
+            shared.supply(group, lost.lba.0, lost.block.0, lost.crc, data);
+        }
+        Ok(matching.len())
+    }
+}

@@ -1,0 +1,73 @@
+//! Connects the repairs of a disk with those who wait for them, and carries out the control plane's requests about lost blocks.
+
+use bytes::Bytes;
+use cairn_api::ids::GroupId;
+
+use super::Running;
+use crate::disk::pager::Unseen;
+use crate::disk::repair::ask::Loss;
+use crate::disk::repair::{Consumer, Ended, RepairOutcome};
+use crate::event::{Command, CommandError, CommandId, CommandReply, DiskFault, RepairStep};
+
+impl Running {
+    /// Asks for blocks that a read has not found on the disk: the other replicas of their volume, which may be a base of the one
+    /// that is read.
+    pub(super) fn find_lost(&mut self, loss: &Loss, reader: GroupId, read: u64, piece: usize) {
+        if let Some(home) = self.groups.get(&loss.group) {
+            return home.find_lost(&mut self.shared, loss, Consumer::Read { reader, read, piece });
+        }
+        self.for_peer(reader, |group, shared| {
+            group.piece_repaired(shared, read, piece, RepairOutcome::Unanswered);
+        });
+    }
+
+    #[cold]
+    pub(super) fn repair_ended(&mut self, ended: Ended) {
+        match ended.consumer {
+            Consumer::Scrub { serial, .. } => {
+                for scrub in self.verifier.passes().chain([&mut self.scrub]) {
+                    scrub.repaired(&mut self.shared, &self.groups, serial, &ended.outcome);
+                }
+            }
+            consumer => self.for_peer(ended.waiting(), |group, shared| {
+                group.repaired(shared, consumer, ended.outcome);
+            }),
+        }
+    }
+
+    pub(super) fn scrub_read(&mut self, serial: u64, result: &Result<Bytes, DiskFault>) {
+        for scrub in self.verifier.passes().chain([&mut self.scrub]) {
+            scrub.read(&mut self.shared, &mut self.groups, serial, result);
+        }
+    }
+
+    pub(super) fn repair(&mut self, id: CommandId, number: GroupId, step: RepairStep) {
+        let Some(group) = self.groups.get_mut(&number) else {
+            return self.shared.end_command(id, Err(CommandError::UnknownGroup(number)));
+        };
+        let reply: Result<CommandReply, Unseen<CommandError>> = match &step {
+            RepairStep::Fence => {
+                group.wake(&mut self.shared);
+                group.fence();
+                self.dirty.insert(number);
+                Ok(CommandReply::Done)
+            }
+            RepairStep::SetDonors(disks) => {
+                if self.shared.repairs.set_donors(number, disks.clone()) {
+                    self.verifier.forget(number);
+                }
+                self.lost_review.retry_soon(self.shared.now);
+                Ok(CommandReply::Done)
+            }
+            // A replica that receives a state is about to have other blocks.
+            RepairStep::Verify => Ok(CommandReply::Verified(
+                !group.is_staging() && self.verifier.ask(&self.shared, number),
+            )),
+            RepairStep::Supply(pieces) => group
+                .supply_lost(&mut self.shared, pieces)
+                .map(CommandReply::Count)
+                .map_err(|missing| Unseen::Evicted(number, missing)),
+        };
+        self.end_or_postpone(id, Command::Repair(number, step), reply);
+    }
+}

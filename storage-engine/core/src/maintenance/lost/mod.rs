@@ -1,0 +1,115 @@
+//! Keeps the list of lost blocks true: adds what repairs find, drops what is overwritten, and has checkpoints store it (RFC 0017).
+//!
+//! Writes and trims never look at the list. A [`survey`] compares it with the block maps instead, and derives what each replica reports.
+//! Listed blocks are requested again and again ([`retry`]), because a member with an intact copy may return.
+//!
+//! A step that needs evicted leaves is repeated in each turn, which keeps them in memory once they arrive.
+
+mod retry;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId, LogIndex};
+use cairn_api::units::Lba;
+use cairn_format::moved::Stamp;
+use cairn_format::peer::RepairSource;
+
+use crate::disk::Shared;
+use crate::disk::repair::Consumer;
+use crate::disk::repair::ask::Loss;
+use crate::disk::repair::findings::{Finding, Verdict};
+use crate::group::Group;
+use crate::map::DiskBlock;
+use crate::time::Timestamp;
+use retry::Retry;
+use survey::Survey;
+
+/// The least time between two checkpoints for the list's sake. A crash within it hides a loss until the next read or scrub of the block.
+const SAVE_PAUSE: Duration = Duration::from_secs(2);
+
+type Groups = BTreeMap<GroupId, Group>;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct LostReview {
+    survey: Survey,
+    retry: Retry,
+    next_save: Timestamp,
+}
+
+impl LostReview {
+    /// Does what is due. It costs a disk without lost blocks three comparisons.
+    #[inline]
+    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &Groups) {
+        let repairs = &shared.repairs;
+        if !(repairs.findings.is_empty() && repairs.lost.is_empty() && repairs.lost.is_saved()) {
+            self.review(shared, groups);
+        }
+    }
+
+    #[cold]
+    fn review(&mut self, shared: &mut Shared, groups: &Groups) {
+        take_findings(shared, groups);
+        if self.survey.step(shared, groups) {
+            self.retry.after_change(shared.now);
+        }
+        self.retry.step(shared, groups);
+        if !shared.repairs.lost.is_saved() && shared.now >= self.next_save {
+            self.next_save = shared.now.after(SAVE_PAUSE);
+            shared.checkpointed.request();
+        }
+    }
+
+    /// Something has happened that may let lost blocks be repaired.
+    pub(crate) fn retry_soon(&mut self, now: Timestamp) {
+        self.retry.soon(now);
+    }
+
+    /// The link to a disk has come up.
+    pub(crate) fn peer_up(&mut self, shared: &Shared, groups: &Groups, disk: DiskId) {
+        let mut listed = shared.repairs.lost.groups_from(GroupId(0));
+        if listed.any(|group| {
+            groups
+                .get(&group)
+                .is_some_and(|own| own.may_be_supplied_by(shared, disk))
+        }) {
+            self.retry.soon(shared.now);
+        }
+    }
+}
+
+fn take_findings(shared: &mut Shared, groups: &Groups) {
+    while let Some(finding) = shared.repairs.findings.front().copied() {
+        if let Some(group) = groups.get(&finding.group) {
+            let (lba, block): (Lba, DiskBlock) = (Lba(finding.lba), DiskBlock(finding.block));
+            match group.map().look(|map| map.stamp_of(lba, block)) {
+                Ok(Some(stamp)) => take_finding(shared, group, finding, stamp),
+                Ok(None) => {}
+                Err(missing) => return shared.load(finding.group, group.map(), missing),
+            }
+        }
+        shared.repairs.findings.pop_front();
+    }
+}
+
+fn take_finding(shared: &mut Shared, replica: &Group, finding: Finding, stamp: Stamp) {
+    let Finding { group, lba, block, .. }: Finding = finding;
+    match finding.verdict {
+        Verdict::Lost => shared.repairs.lost.insert(group, lba, stamp.birth, LogIndex(0)),
+        Verdict::Intact => shared.repairs.lost.remove(group, lba, stamp.birth),
+        Verdict::Suspect if shared.repairs.is_about(&(block..block + 1)) => {}
+        Verdict::Suspect => {
+            let loss: Loss = Loss {
+                group,
+                source: RepairSource::Volume,
+                at: lba,
+                block,
+                crcs: vec![stamp.crc],
+                data: None,
+            };
+            replica.find_lost(shared, &loss, Consumer::Later);
+        }
+    }
+}

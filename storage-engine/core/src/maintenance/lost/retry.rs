@@ -1,0 +1,129 @@
+//! Reads listed blocks again and requests them from peers, one run at a time, in rounds that become rarer.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use cairn_api::ids::GroupId;
+use cairn_format::lost::LostWord;
+use cairn_format::peer::RepairSource;
+
+use super::Groups;
+use super::survey::listed_blocks;
+use crate::disk::Shared;
+use crate::disk::repair::Consumer;
+use crate::disk::repair::ask::Loss;
+use crate::disk::repair::lost::WordKey;
+use crate::map::{LocatedBlock, Owner};
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// After a peer has connected: its own link, on which it answers, may come a little later.
+const SOON: Duration = Duration::from_millis(500);
+/// The pause between rounds doubles from the first to the last. Each round reads the bad sectors, which may take a drive seconds.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// Where a round goes on.
+#[derive(Clone, Copy)]
+struct Cursor {
+    group: GroupId,
+    from: Bound<WordKey>,
+    /// Of the word that `from` includes, the blocks before this address were requested.
+    lba: u64,
+}
+
+impl Cursor {
+    const fn at(group: GroupId) -> Self {
+        Self {
+            group,
+            from: Bound::Unbounded,
+            lba: 0,
+        }
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Retry {
+    cursor: Option<Cursor>,
+    next_round: Timestamp,
+    pause: Duration,
+}
+
+impl Retry {
+    pub(super) fn soon(&mut self, now: Timestamp) {
+        (self.next_round, self.pause) = (self.next_round.min(now.after(SOON)), Duration::ZERO);
+    }
+
+    /// More blocks are listed.
+    pub(super) fn after_change(&mut self, now: Timestamp) {
+        (self.next_round, self.pause) = (self.next_round.min(now.after(PAUSE_MIN)), Duration::ZERO);
+    }
+
+    pub(super) fn step(&mut self, shared: &mut Shared, groups: &Groups) {
+        if self.cursor.is_none() && shared.now >= self.next_round && !mutated!(shared.seeded, LossNeverRetried) {
+            self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            (self.cursor, self.next_round) = (Some(Cursor::at(GroupId(0))), shared.now.after(self.pause));
+        }
+        while let Some(cursor) = self.cursor
+            && !shared.repairs.is_working_for(Consumer::Listed)
+            && self.request_next(shared, groups, cursor)
+        {}
+    }
+
+    /// Returns whether the round can go on in this turn.
+    fn request_next(&mut self, shared: &mut Shared, groups: &Groups, cursor: Cursor) -> bool {
+        let word: Option<LostWord> = shared.repairs.lost.word(cursor.group, cursor.from);
+        let Some((word, group)) = word.zip(groups.get(&cursor.group)) else {
+            self.cursor = shared
+                .repairs
+                .lost
+                .groups_from(cursor.group.next())
+                .next()
+                .map(Cursor::at);
+            return true;
+        };
+        let key: WordKey = (word.lba, word.birth);
+        let first: u64 = if cursor.from == Bound::Included(key) {
+            cursor.lba
+        } else {
+            0
+        };
+        let loss: Option<Loss> = match listed_blocks(group, word) {
+            Ok(found) => first_run(cursor.group, &found, first),
+            Err(missing) => {
+                shared.load(cursor.group, group.map(), missing);
+                return false;
+            }
+        };
+        let Some(loss) = loss else {
+            let from: Bound<WordKey> = Bound::Excluded(key);
+            self.cursor = Some(Cursor { from, ..cursor });
+            return true;
+        };
+        self.cursor = Some(Cursor {
+            from: Bound::Included(key),
+            lba: loss.at + loss.crcs.len() as u64,
+            ..cursor
+        });
+        group.find_lost(shared, &loss, Consumer::Listed);
+        false
+    }
+}
+
+/// The first blocks from an address on that are consecutive in the volume and on the disk.
+fn first_run(group: GroupId, found: &[(Owner, LocatedBlock)], from: u64) -> Option<Loss> {
+    let rest = found.iter().map(|(_, located)| located).filter(|own| own.lba.0 >= from);
+    let first: &LocatedBlock = rest.clone().next()?;
+    let run = rest
+        .zip(0..)
+        .take_while(|(own, offset)| (own.lba.0, own.block) == (first.lba.0 + offset, first.block.advance(*offset)));
+    Some(Loss {
+        group,
+        source: RepairSource::Volume,
+        at: first.lba.0,
+        block: first.block.0,
+        crcs: run.map(|(own, _)| own.crc).collect(),
+        data: None,
+    })
+}

@@ -1,0 +1,45 @@
+//! The end of a pass waits until its repairs and its list of lost blocks are durable, so that a crash just after it finds them.
+
+use std::time::Duration;
+
+use crate::disk::Shared;
+use crate::time::Timestamp;
+
+/// No checkpoint may be able to begin, or to cut a corrupt header off. The pass then ends without, and says so.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What a pass that has read everything waits for.
+pub(super) struct Ending {
+    since: Timestamp,
+    /// The checkpoint that has all that the pass has found, once that is known.
+    generation: Option<u64>,
+}
+
+impl Ending {
+    pub(super) const fn new(since: Timestamp) -> Self {
+        Self {
+            since,
+            generation: None,
+        }
+    }
+
+    /// `None` while it waits, and then whether the disk's structures are repaired. A replica that has stopped forbids checkpoints.
+    pub(super) fn outcome(&mut self, shared: &mut Shared, may_checkpoint: bool) -> Option<bool> {
+        let is_late: bool = shared.now.since(self.since) > TIMEOUT;
+        let repairs = &shared.repairs;
+        if self.generation.is_none() {
+            let is_settled: bool = repairs.write_backs() == 0 && repairs.findings.is_empty() && repairs.lost.is_shown();
+            if !is_settled && !is_late {
+                return None;
+            }
+            if !repairs.lost.is_saved() {
+                shared.checkpointed.request();
+            }
+        }
+        let generation: u64 = *self.generation.get_or_insert(shared.checkpointed.owed());
+        let is_stored: bool = shared.checkpointed.generation() >= generation;
+        let is_repaired: bool = is_stored && shared.damaged_frame.is_none();
+        let is_coming: bool = !is_stored && shared.checkpointed.is_writing();
+        (is_repaired || !may_checkpoint || (is_late && !is_coming)).then_some(is_repaired)
+    }
+}

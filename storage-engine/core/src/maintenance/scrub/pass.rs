@@ -1,0 +1,184 @@
+//! One pass of a scrub: its position, its pace and its counts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::ids::GroupId;
+use cairn_api::units::Lba;
+
+use super::ending::Ending;
+use super::stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
+use super::structures::Structures;
+use crate::disk::Shared;
+use crate::event::{DamageCounts, ScrubReport};
+use crate::group::Group;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// Stretches that are read together.
+pub(super) const STRETCHES_MAX: usize = 16;
+/// The blocks of all of them: 256 KiB, little enough not to be felt by who reads beside it.
+const BLOCKS_MAX: usize = 64;
+/// What a read counts as if it is shorter.
+pub(super) const READ_BYTES_MIN: u32 = 16 << 10;
+
+/// Among clients, a pass takes a tenth of the disk's time.
+pub(super) const PAUSE_RATIO: u32 = 9;
+/// A read that took very long met a stall, and says nothing about its cost.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// What a client may have to wait behind one batch.
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(10);
+
+/// What is known of a stretch that is read.
+pub(super) enum Found {
+    /// It has not come from the disk.
+    Nothing,
+    Whole,
+    /// Some block does not match, or could not be read.
+    Damaged(Option<Bytes>),
+}
+
+/// Stretches that are read together, in the order of the pass.
+pub(super) struct Batch {
+    /// The number of the first one's read; those of the others follow.
+    pub(super) first: u64,
+    pub(super) stretches: VecDeque<(ScrubStretch, Found)>,
+}
+
+pub(super) enum ScrubStep {
+    Ready,
+    ReadingStructures,
+    Reading(Batch),
+    /// A block of the first stretch is being repaired.
+    Repairing(Batch),
+    Ending(Ending),
+}
+
+pub(super) struct Pass {
+    began: Timestamp,
+    pub(super) bytes_per_s: u64,
+    /// The one replica that it verifies, if it is not of the whole disk.
+    pub(super) only: Option<GroupId>,
+    /// Until they are read.
+    pub(super) structures: Option<Structures>,
+    origin: ScrubPlace,
+    at: ScrubPlace,
+    has_wrapped: bool,
+    pub(super) blocks: u64,
+    pub(super) blocks_expected: u64,
+    damage_before: DamageCounts,
+    /// The losses that the list could not take before it began.
+    pub(super) overflows_before: u64,
+    /// The lost blocks that it has met, and the corrupt structures.
+    pub(super) lost_blocks: u64,
+    pub(super) corrupt_structures: u64,
+    pub(super) step: ScrubStep,
+    /// Nothing is read before.
+    pub(super) next: Timestamp,
+    /// When the last reads started.
+    pub(super) read_at: Timestamp,
+    /// How many the next batch may have.
+    stretches_max: usize,
+}
+
+impl Pass {
+    pub(super) fn new(shared: &Shared, origin: ScrubPlace, bytes_per_s: u64, only: Option<GroupId>) -> Self {
+        Self {
+            began: shared.now,
+            bytes_per_s,
+            only,
+            structures: only.is_none().then(|| Structures::new(shared)),
+            origin,
+            at: origin,
+            has_wrapped: false,
+            blocks: 0,
+            blocks_expected: 0,
+            damage_before: shared.repairs.totals(),
+            overflows_before: shared.repairs.lost.overflows(),
+            lost_blocks: 0,
+            corrupt_structures: 0,
+            step: ScrubStep::Ready,
+            next: shared.now,
+            read_at: shared.now,
+            stretches_max: STRETCHES_MAX,
+        }
+    }
+
+    /// The next stretches; none when the pass has come around.
+    pub(super) fn next_stretches(
+        &mut self,
+        groups: &BTreeMap<GroupId, Group>,
+    ) -> Result<Vec<ScrubStretch>, MissingLeaves> {
+        let last: GroupId = self.only.unwrap_or(GroupId(u64::MAX));
+        loop {
+            let mut stretches: Vec<ScrubStretch> = Vec::new();
+            let (mut from, mut left) = (self.at, BLOCKS_MAX);
+            while stretches.len() < self.stretches_max && left > 0 {
+                let found = match ScrubStretch::find(groups, from, last, left) {
+                    Err(missing) if stretches.is_empty() => {
+                        self.at = missing.searched;
+                        return Err(missing);
+                    }
+                    found => found.ok().flatten(),
+                };
+                let found = found.and_then(|next| {
+                    if self.has_wrapped {
+                        next.before(self.origin)
+                    } else {
+                        Some(next)
+                    }
+                });
+                let Some(stretch) = found else { break };
+                from = stretch.end();
+                left = left.saturating_sub(stretch.crcs.len());
+                stretches.push(stretch);
+            }
+            if !stretches.is_empty() || self.has_wrapped || self.only.is_some() {
+                return Ok(stretches);
+            }
+            self.has_wrapped = true;
+            self.at = ScrubPlace::in_volume(GroupId(0), Lba(0));
+        }
+    }
+
+    /// So long takes what is read, at the pace of the pass.
+    pub(super) fn time_for(&self, bytes: u32) -> Duration {
+        Duration::from_secs_f64(f64::from(bytes) / self.bytes_per_s.max(1) as f64)
+    }
+
+    /// The last reads have ended. A rebuild may wait for a verification, so that does not yield.
+    pub(super) fn yield_to_clients(&mut self, shared: &Shared) {
+        let took: Duration = shared.now.since(self.read_at);
+        let has_clients: bool = shared.throttle.has_clients(shared.now)
+            && self.only.is_none()
+            && !mutated!(shared.seeded, ScrubIgnoresClients);
+        if has_clients {
+            self.next = self.next.max(shared.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));
+        }
+        self.stretches_max = if has_clients && took > BATCH_TIME {
+            self.stretches_max.div_ceil(2)
+        } else {
+            (self.stretches_max + 1).min(STRETCHES_MAX)
+        };
+    }
+
+    pub(super) fn advance(&mut self, stretch: &ScrubStretch) {
+        self.at = stretch.end();
+        self.blocks += stretch.volume_blocks();
+    }
+
+    /// Its counts so far, without repairs of structures.
+    pub(super) fn report(&self, shared: &Shared) -> ScrubReport {
+        let (before, now): (DamageCounts, DamageCounts) = (self.damage_before, shared.repairs.totals());
+        ScrubReport {
+            blocks: self.blocks,
+            damage: DamageCounts {
+                found: now.found - before.found + self.corrupt_structures,
+                repaired: now.repaired - before.repaired,
+                unrepairable: self.lost_blocks,
+            },
+            took: shared.now.since(self.began),
+        }
+    }
+}

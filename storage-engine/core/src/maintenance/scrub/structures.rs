@@ -1,0 +1,83 @@
+//! The first part of a pass: everything that a start reads. Whatever is corrupt there is replaced from memory.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_api::ids::GroupId;
+
+use super::anchors::AnchorScrub;
+use super::chunks::ChunkScrub;
+use super::headers::HeaderScrub;
+use super::pages::PageScrub;
+use super::unused::UnusedScrub;
+use crate::disk::Shared;
+use crate::event::{DiskFault, ReadRange};
+use crate::group::Group;
+
+#[derive(Clone, Copy)]
+enum Part {
+    Headers,
+    Chunks,
+    Anchors,
+    Unused,
+    Pages,
+}
+
+/// See the module.
+pub(super) struct Structures {
+    headers: HeaderScrub,
+    chunks: ChunkScrub,
+    anchors: AnchorScrub,
+    unused: UnusedScrub,
+    pages: PageScrub,
+    /// Whose read is under way.
+    part: Part,
+}
+
+impl Structures {
+    pub(super) fn new(shared: &Shared) -> Self {
+        Self {
+            headers: HeaderScrub::new(shared),
+            chunks: ChunkScrub::new(shared),
+            anchors: AnchorScrub::default(),
+            unused: UnusedScrub::new(shared),
+            pages: PageScrub::new(shared),
+            part: Part::Headers,
+        }
+    }
+
+    /// What to read next. With `None`, either [`Self::is_done`] or the next step goes on.
+    pub(super) fn next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
+        let (part, range): (Part, ReadRange) = None
+            .or_else(|| Some((Part::Headers, self.headers.next(shared)?)))
+            .or_else(|| Some((Part::Chunks, self.chunks.next(shared)?)))
+            .or_else(|| Some((Part::Anchors, self.anchors.next(shared)?)))
+            .or_else(|| Some((Part::Unused, self.unused.next(shared)?)))
+            .or_else(|| Some((Part::Pages, self.pages.next(shared, groups)?)))?;
+        self.part = part;
+        Some(range)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.pages.is_done()
+    }
+
+    /// Returns whether something is corrupt.
+    pub(super) fn read(
+        &mut self,
+        shared: &mut Shared,
+        groups: &mut BTreeMap<GroupId, Group>,
+        result: &Result<Bytes, DiskFault>,
+    ) -> bool {
+        match self.part {
+            Part::Headers => self.headers.read(shared, result),
+            Part::Chunks => self.chunks.read(shared, result),
+            Part::Anchors => self.anchors.read(shared, result),
+            Part::Unused => {
+                self.unused.read(shared, result);
+                false
+            }
+            Part::Pages => self.pages.read(shared, groups, result),
+        }
+    }
+}
