@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod control_plane;
 pub mod disk;
 pub mod idle;
+pub mod lost;
 pub mod mutant;
 pub mod network;
 pub mod node;

@@ -4,6 +4,7 @@
 
 mod catalogue;
 mod copies;
+mod corrupt_disk;
 mod count;
 mod durable;
 mod hung;

@@ -45,6 +45,11 @@ fn act(arguments: &Arguments) -> Result<bool> {
             cairn_sim::capped::run(seed, is_printing, Mutant::default())
         });
     }
+    if arguments.lost {
+        return counted::seeds(arguments, "--lost", |seed, is_printing| {
+            cairn_sim::lost::run(seed, is_printing, Mutant::default())
+        });
+    }
     if arguments.idle {
         return counted::seeds(arguments, "--idle", |seed, is_printing| {
             cairn_sim::idle::run(seed, is_printing, Mutant::default())

@@ -41,10 +41,24 @@ const OF_CAPPED: [Mutation; 6] = [
     Mutation::ScrubIgnoresClients,
 ];
 
+/// These need corruption that no replica can repair, or of the disk's structures.
+const OF_LOST: [Mutation; 9] = [
+    Mutation::ScrubSkipsUnused,
+    Mutation::LossStopsCopies,
+    Mutation::LossPinsSegment,
+    Mutation::LossNotStored,
+    Mutation::LossNeverRetried,
+    Mutation::PlaceholderNotListed,
+    Mutation::PlaceholderTakenForTorn,
+    Mutation::ScrubSkipsPages,
+    Mutation::ScrubSkipsAnchors,
+];
+
 type Simulation = fn(u64, bool, Mutant) -> Result<Counts, Violation>;
 
 /// The mutations that a simulation of their own catches.
-const SPECIAL: [(&[Mutation], Simulation); 3] = [
+const SPECIAL: [(&[Mutation], Simulation); 4] = [
+    (&OF_LOST, cairn_sim::lost::run),
     (&OF_REVERTS, cairn_sim::reverts::run),
     (&OF_IDLE, cairn_sim::idle::run),
     (&OF_CAPPED, cairn_sim::capped::run),

@@ -492,6 +492,11 @@ impl SimDisk {
         !spoiled.is_empty()
     }
 
+    /// Overwrites one block with zeros, as `cairn disk clear` does.
+    pub fn clear(&mut self, offset: u64) {
+        self.store(offset / PAGE as u64, Bytes::from(vec![0; PAGE]));
+    }
+
     /// Makes the block at `offset` unreadable until it is written.
     pub fn spoil(&mut self, offset: u64) {
         self.was_harmed = true;

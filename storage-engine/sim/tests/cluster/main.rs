@@ -38,6 +38,7 @@ mod ledger;
 mod limits;
 mod logged_transfer;
 mod long_transfer;
+mod lost_blocks;
 mod members;
 mod order;
 mod pace;

@@ -110,8 +110,9 @@ fn a_pass_reads_every_block_once_wherever_it_begins() {
     }
 }
 
-/// What is read for the headers of the log that [`quiet`] leaves: 64 KiB at each of its long frames.
-const LOG_BLOCKS: u64 = 7 * 16;
+/// What is read beside the data: 64 KiB at each long frame that [`quiet`] leaves in the log, the anchors, each segment's header, and
+/// the rest of the log's segment and of the next two.
+const LOG_BLOCKS: u64 = 7 * 16 + 2 + 255 + 3 * 1023;
 
 #[test]
 fn the_pace_is_kept() {

@@ -1,0 +1,148 @@
+//! Lost blocks where the simulation of them does not go: earlier releases, the disk's format, large losses and the meta group.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::ids::{GroupId, LogIndex};
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubRequest, ScrubStatus};
+use cairn_core::map::Slot;
+use cairn_sim::cluster::{Cluster, SECOND, Setup};
+
+const VOLUME: GroupId = GroupId(2);
+
+fn volume(setup: Setup) -> (Cluster, GroupSpec, DeviceId) {
+    let mut cluster: Cluster = Cluster::new(setup);
+    let spec: GroupSpec = cluster.spec(VOLUME, 8192, 3);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    (cluster, spec, device)
+}
+
+fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
+    let data: Bytes = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize].into();
+    let offset: u64 = blocks.start * BLOCK_BYTES;
+    assert_eq!(
+        cluster.call(0, device, BlockOp::Write { offset, data }),
+        Ok(BlockReply::Done)
+    );
+    cluster.run(Duration::from_secs(1));
+}
+
+fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
+    for node in &mut cluster.nodes[nodes] {
+        let Slot::Data { block, .. } = node.core.as_ref().unwrap().map(VOLUME).unwrap().slot(Lba(lba)) else {
+            panic!("nothing at block {lba}")
+        };
+        assert!(node.disk.rot(block.0 * BLOCK_BYTES));
+    }
+}
+
+fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
+    let bytes_per_s: Option<u64> = Some(1 << 30);
+    cluster
+        .command(node, Command::Scrub(ScrubRequest::Begin { bytes_per_s }))
+        .unwrap();
+    for _ in 0..3000 {
+        cluster.run(Duration::from_millis(100));
+        if let Ok(CommandReply::Scrub(ScrubStatus {
+            running: None, last, ..
+        })) = cluster.command(node, Command::ScrubStatus)
+        {
+            return last.unwrap().0.damage;
+        }
+    }
+    panic!("the scrub does not end");
+}
+
+#[test]
+fn a_follower_of_an_earlier_release_is_sent_no_placeholder() {
+    let (mut cluster, spec, device) = volume(Setup {
+        ignores_grants: true,
+        ..Setup::new(1)
+    });
+    cluster.crash(2);
+    write(&mut cluster, device, 0..8);
+    rot(&mut cluster, 0..2, 3);
+    cluster.start(2);
+    cluster.run(Duration::from_secs(40));
+    assert!(cluster.status(2, VOLUME).last < cluster.status(0, VOLUME).last);
+    cluster.setup.ignores_grants = false;
+    cluster.quiesce(&spec);
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.status(2, VOLUME).lost.blocks(), 1);
+}
+
+#[test]
+fn a_disk_has_the_earlier_format_again_when_its_loss_is_overwritten_with_the_same_bytes() {
+    let (mut cluster, _, device) = volume(Setup::new(2));
+    write(&mut cluster, device, 0..8);
+    rot(&mut cluster, 0..3, 3);
+    assert_eq!(
+        [scrub(&mut cluster, 0).unrepairable, scrub(&mut cluster, 0).unrepairable],
+        [1, 1]
+    );
+    assert_eq!(cluster.last_table(0).unwrap().lost.len(), 1);
+    write(&mut cluster, device, 3..4);
+    cluster.run(Duration::from_secs(3));
+    assert!(cluster.status(0, VOLUME).lost.is_empty());
+    assert_eq!(cluster.last_table(0).unwrap().lost, []);
+}
+
+#[test]
+fn a_dead_member_is_waited_for_once_and_not_for_each_lost_block() {
+    let (mut cluster, spec, device) = volume(Setup::new(3));
+    cluster.crash(2);
+    (0..20).for_each(|part| write(&mut cluster, device, part * 256..(part + 1) * 256));
+    // More than the disk remembers at a time.
+    (0..5000).for_each(|lba| rot(&mut cluster, 0..1, lba));
+    let leads_here = |cluster: &Cluster| cluster.leader(VOLUME) == Some(0);
+    assert!(cluster.run_until(Duration::from_secs(10), leads_here));
+    cluster.crash(1);
+    cluster.start(2);
+    let begun: u64 = cluster.now;
+    cluster.quiesce(&spec);
+    assert!(
+        cluster.now - begun < 45 * SECOND,
+        "{} s",
+        (cluster.now - begun) / SECOND
+    );
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.status(2, VOLUME).lost.blocks(), 5000);
+    cluster.start(1);
+    cluster.run(Duration::from_secs(30));
+    for node in 0..3 {
+        assert!(cluster.status(node, VOLUME).lost.is_empty(), "node {node}");
+        cluster.check_applied_is_durable(node, VOLUME);
+    }
+}
+
+#[test]
+fn a_scrub_repairs_the_commands_of_the_meta_group() {
+    let mut cluster: Cluster = Cluster::new(Setup::new(4));
+    let group: GroupId = GroupId::META;
+    cluster.create(&cluster.spec(group, 0, 3));
+    let leader: usize = cluster.await_leader(group, Duration::from_secs(10));
+    let (applied, data): (LogIndex, Bytes) = (LogIndex(0), vec![0xA7; BLOCK_SIZE as usize].into());
+    cluster.command(leader, Command::StartApply { group, applied }).unwrap();
+    cluster
+        .command(
+            leader,
+            Command::Propose {
+                group,
+                data: data.clone(),
+            },
+        )
+        .unwrap();
+    cluster.run(Duration::from_secs(1));
+    let node = &mut cluster.nodes[leader];
+    let mut offsets = (node.config.geometry.segment_offset(0)..).step_by(BLOCK_SIZE as usize);
+    let offset: u64 = offsets
+        .find(|offset| node.disk.read(*offset, BLOCK_SIZE).unwrap() == data)
+        .unwrap();
+    node.disk.rot(offset);
+    assert_eq!(scrub(&mut cluster, leader).repaired, 1);
+    assert_eq!(cluster.nodes[leader].disk.read(offset, BLOCK_SIZE).unwrap(), data);
+}
