@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use axum::body::{Body, to_bytes};
-use cairn_api::labels::DRIVER;
 use futures::future::join_all;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -17,7 +16,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeSpec, Pod, PodSpec};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use rustls::ServerConfig;
@@ -31,7 +30,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::context::{Context, RETRY_PAUSE};
 use crate::crds::Volume;
-use crate::{changed_blocks, volume};
+use crate::{binding, changed_blocks, volume};
 
 /// Of its Service, Secret, ClusterRole and configuration.
 const NAME: &str = "cairn-affinity";
@@ -111,19 +110,9 @@ async fn converse(acceptor: TlsAcceptor, stream: TcpStream, client: Client) -> R
 }
 
 async fn nodes_of(client: &Client, namespace: &str, claim: &str) -> Option<Vec<String>> {
-    let is_name = |name: &str| {
-        name.starts_with(char::is_alphanumeric)
-            && name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
-    };
-    (is_name(namespace) && is_name(claim)).then_some(())?;
-    let claim: PersistentVolumeClaim = Api::namespaced(client.clone(), namespace).get(claim).await.ok()?;
-    let bound: PersistentVolume = Api::all(client.clone())
-        .get(&claim.spec?.volume_name.filter(|name| is_name(name))?)
-        .await
-        .ok()?;
-    let handle: String = bound.spec?.csi.filter(|source| source.driver == DRIVER)?.volume_handle;
+    binding::is_name(namespace).then_some(())?;
+    let bound: PersistentVolumeSpec = binding::volume_of_claim(client, namespace, claim).await.ok()??;
+    let handle: String = bound.csi?.volume_handle;
     let mirror: Volume = Api::all(client.clone()).get(&volume::object_name(&handle)).await.ok()?;
     Some(
         mirror

@@ -16,6 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::binding;
+
 #[derive(Clone, Default)]
 pub(crate) struct Claim {
     pub(crate) name: String,
@@ -35,15 +37,8 @@ pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelec
     let selected: ListParams = ListParams::default().labels_from(&Selector::try_from(selector.clone())?);
     let mut found: Vec<Claim> = Vec::new();
     for claim in claims.list(&selected).await? {
-        if let Some(name) = claim
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.volume_name.as_deref())
-            .filter(|name| !name.is_empty())
-        {
-            let volume: Option<PersistentVolume> = Api::all(client.clone()).get_opt(name).await?;
-            found.extend(volume.and_then(|volume| describe(&claim, &volume)));
-        }
+        let volume: Option<PersistentVolume> = binding::volume_of(client, &claim).await?;
+        found.extend(volume.and_then(|volume| describe(&claim, &volume)));
     }
     Ok(found)
 }
@@ -71,16 +66,12 @@ fn sleep_changed(claim: &PersistentVolumeClaim) -> Timestamp {
 
 /// Without what holds in this cluster only: ids, nodes, sources.
 fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Claim> {
-    // Anybody can write another's volume into a claim.
-    let spec = volume
-        .spec
-        .as_ref()
-        .filter(|spec| spec.claim_ref.as_ref().is_some_and(|bound| bound.uid == claim.uid()))?;
+    let spec = volume.spec.as_ref()?;
     // Half a copy would count as the latest backup of the claim that takes its volume over.
     if claim.name_any().starts_with(MIGRATION_PREFIX) {
         return None;
     }
-    let source = spec.csi.as_ref().filter(|source| source.driver == DRIVER)?;
+    let source = spec.csi.as_ref()?;
     let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
     let mut annotations = claim.annotations().clone();
     annotations.retain(|key, _| !key.contains("kubernetes.io/") && key != SLEEP_CHANGED);

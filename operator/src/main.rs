@@ -7,6 +7,7 @@
 //! | [`schedule`] | takes scheduled snapshots |
 //! | [`hooks`] | runs commands in pods around scheduled snapshots and backups |
 //! | [`branch`] | clones and restores PVCs into another namespace |
+//! | [`binding`], [`backup_owner`] | decide which volumes, snapshots and backups belong to a namespace |
 //! | [`backups`] | reconciles backup targets and schedules, in a separate pod |
 //! | [`pki`], [`certificate_renewal`] | issue and renew the certificates for mutual TLS between engines and their clients |
 //! | [`failover`] | releases the volumes of a failed node |
@@ -19,7 +20,9 @@
 mod affinity;
 mod args;
 mod backoff;
+mod backup_owner;
 mod backups;
+mod binding;
 mod branch;
 mod budgets;
 mod cache;
@@ -35,6 +38,8 @@ mod drain;
 mod engines;
 mod error;
 mod failover;
+#[cfg(test)]
+mod fakes;
 mod hash;
 mod health;
 mod hooks;

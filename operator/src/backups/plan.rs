@@ -1,17 +1,17 @@
 //! Derives from the existing backups which ones a schedule has to create, verify and expire.
 //!
-//! Its backups are named `SCHEDULE-HASH-TIME`. The hash covers cluster and namespace, so it never expires another schedule's backups.
+//! A backup's name has its schedule, cluster and namespace ([`BackupOwner`]), so no schedule shows or expires another's backups.
 
 use std::collections::BTreeSet;
 
-use cairn_backup::{BackupId, Listed, name_at};
+use cairn_backup::{BackupId, Listed};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::pod::time;
+use crate::backup_owner::BackupOwner;
 use crate::claims::Claim;
 use crate::crds::{BackupSchedule, Frequency};
-use crate::hash::hash;
 use crate::schedule::{Calendar, ScheduledSnapshot};
 
 const DAY_S: u64 = 86_400;
@@ -27,7 +27,7 @@ pub(super) struct Plan {
     /// The last time that it was time.
     pub(super) due: Timestamp,
     now: Timestamp,
-    prefix: String,
+    owner: BackupOwner,
 }
 
 impl Plan {
@@ -51,11 +51,7 @@ impl Plan {
                 .max()
                 .unwrap_or(now),
             now,
-            prefix: format!(
-                "{}-{}-",
-                schedule.name_any(),
-                hash(&format!("{cluster}/{}", schedule.namespace().unwrap_or_default()))
-            ),
+            owner: BackupOwner::new(cluster, &schedule.namespace().unwrap_or_default()),
             schedule: schedule.clone(),
             calendar,
             is_all_asleep: !claims.is_empty() && claims.iter().all(|claim| claim.is_asleep),
@@ -65,12 +61,18 @@ impl Plan {
 
     /// That of the backups that are due.
     pub(super) fn name(&self) -> String {
-        format!("{}{}", self.prefix, name_at(self.due.as_second().cast_unsigned()))
+        self.owner
+            .backup_name(&self.schedule.name_any(), self.due.as_second().cast_unsigned())
     }
 
     pub(super) fn own<'a>(&self, all: &'a [Listed]) -> Vec<&'a Listed> {
+        let schedule: String = self.schedule.name_any();
         all.iter()
-            .filter(|backup| backup.id.name.starts_with(&self.prefix))
+            .filter(|backup| {
+                self.owner
+                    .schedule_of(&backup.id.name)
+                    .is_some_and(|name| name == schedule)
+            })
             .collect()
     }
 
@@ -255,6 +257,15 @@ mod tests {
             (plan("here", 4).lacking(&all).len(), plan("here", 4).expired(&all).len()),
             (1, 0)
         );
+    }
+
+    #[test]
+    fn a_schedule_that_is_named_like_its_backups_adds_none_to_them() {
+        let (plan, mut all): (Plan, Vec<Listed>) = (plan("here", 4), backups("a", 4));
+        for backup in &mut all {
+            backup.id.name = BackupOwner::new("here", "ci").backup_name(&plan.name(), backup.id.created_unix_s);
+        }
+        assert!(plan.own(&all).is_empty());
     }
 
     #[test]

@@ -2,15 +2,18 @@
 
 use anyhow::Result;
 use cairn_api::claims::BRANCH_PREFIX;
-use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Client, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
 
+use crate::binding::{self, SNAPSHOT_GROUP};
 use crate::claims::{DRIVER, create};
-use crate::crds::VolumeBranch;
+use crate::crds::{BranchedVolume, VolumeBranch};
 
-const GROUP: &str = "snapshot.storage.k8s.io";
+/// On the VolumeSnapshotContent of an import: the uid of its branch.
 pub(super) const LABEL: &str = "cairn.storage/branch";
+/// Its annotation with the name of the source PVC, which a grant has to cover.
+pub(super) const SOURCE: &str = "cairn.storage/branch-source";
 
 /// The name of the engines' snapshots that a branch takes.
 pub(super) fn snapshot_name(branch: &VolumeBranch) -> String {
@@ -33,10 +36,9 @@ pub(super) struct Imports {
 
 impl Imports {
     pub(super) fn new(client: &Client, namespace: &str) -> Self {
-        let kind = |kind: &str| ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1", kind));
         Self {
-            snapshots: Api::namespaced_with(client.clone(), namespace, &kind("VolumeSnapshot")),
-            contents: Api::all_with(client.clone(), &kind("VolumeSnapshotContent")),
+            snapshots: binding::snapshots(client, namespace),
+            contents: binding::contents(client),
         }
     }
 
@@ -45,10 +47,10 @@ impl Imports {
         &self,
         branch: &VolumeBranch,
         name: &str,
-        handle: &str,
+        volume: &BranchedVolume,
         volume_mode: &Value,
     ) -> Result<Value> {
-        let version: String = format!("{GROUP}/v1");
+        let version: String = format!("{SNAPSHOT_GROUP}/v1");
         let snapshot: Value = json!({
             "apiVersion": version, "kind": "VolumeSnapshot",
             "metadata": {"name": name, "ownerReferences": [branch.owner_ref(&())]},
@@ -56,16 +58,16 @@ impl Imports {
         });
         let content: Value = json!({
             "apiVersion": version, "kind": "VolumeSnapshotContent",
-            "metadata": {"name": name, "labels": {LABEL: branch.uid()}},
+            "metadata": {"name": name, "labels": {LABEL: branch.uid()}, "annotations": {SOURCE: volume.source}},
             "spec": {
-                "driver": DRIVER, "source": {"snapshotHandle": handle}, "sourceVolumeMode": volume_mode,
+                "driver": DRIVER, "source": {"snapshotHandle": volume.handle}, "sourceVolumeMode": volume_mode,
                 "deletionPolicy": "Retain",
                 "volumeSnapshotRef": {"name": name, "namespace": branch.namespace()},
             },
         });
         create(&self.contents, content).await?;
         create(&self.snapshots, snapshot).await?;
-        Ok(json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name}))
+        Ok(json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": name}))
     }
 
     /// A pending PVC would keep the content, and the provisioner would go on using it. So its finalizers are removed.

@@ -2,17 +2,23 @@
 //!
 //! The plan is in the status before anything is created, and all names derive from the object's uid, so a new operator resumes the same
 //! instant. The grant is checked in every pass until all PVCs are bound. They are provisioned as usual, under their class and quotas.
+//!
+//! The status grants nothing, since a tenant may be able to write it. The pass that takes snapshots and imports them derives the plan
+//! again, and uses the status only to choose from that.
 
 mod grant;
 mod imports;
 mod plan;
+mod stored;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
-use cairn_api::control::CreateSnapshotsTogetherRequest;
+use anyhow::{Result, bail, ensure};
+use cairn_api::control::{CreateSnapshotsTogetherRequest, GetNodeRequest};
 use cairn_client::{Engines, Kind};
 use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
@@ -26,10 +32,11 @@ use serde_json::Value;
 
 use self::grant::{Granted, Refusal, refuse};
 use self::imports::{Imports, import_name, own_volume, snapshot_name};
+use self::plan::Plan;
 use crate::conditions::{Finding, State, conditions, news};
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchStatus};
-use crate::{claims, engines, health};
+use crate::{binding, claims, engines, health};
 
 const MANAGER: &str = "cairn-operator-branch";
 const BRANCHED: &str = "Branched";
@@ -127,7 +134,8 @@ async fn step(
         {
             return refuse("the VolumeSnapshot API is missing: see `cairn runbook NoSnapshots`");
         }
-        plan::make(&context.client, branch, &granted, status).await?;
+        let plan: Plan = derive(context, branch, &granted).await?;
+        plan.record(&context.client, branch, &granted, status).await?;
         return Ok(underway("the PVCs are chosen"));
     }
     if !status.volumes.iter().all(|volume| granted.covers(&volume.source)) {
@@ -136,15 +144,15 @@ async fn step(
     let api: Api<PersistentVolumeClaim> =
         Api::namespaced(context.client.clone(), &branch.namespace().unwrap_or_default());
     if !status.created {
-        cut(context, branch, &status.volumes).await?;
-
-        for (index, volume) in status.volumes.iter().enumerate() {
+        let plan: Plan = derive(context, branch, &granted).await?.confirm(&status.volumes)?;
+        cut(context, branch, &plan).await?;
+        for (index, volume) in plan.volumes().iter().enumerate() {
             let mut claim: Value = serde_json::from_str(&volume.manifest)?;
             claim["spec"]["dataSource"] = imports
                 .create(
                     branch,
                     &import_name(branch, index),
-                    &volume.handle,
+                    volume,
                     &claim["spec"]["volumeMode"],
                 )
                 .await?;
@@ -158,8 +166,22 @@ async fn step(
     progress(context, branch, &api, &status.volumes).await
 }
 
-async fn cut(context: &Context, branch: &VolumeBranch, volumes: &[BranchedVolume]) -> Result<()> {
-    let volumes: Vec<String> = volumes
+async fn derive(context: &Context, branch: &VolumeBranch, granted: &Granted) -> Result<Plan> {
+    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let cluster: String = engines
+        .call("cannot reach the cluster", async |client| {
+            client.get_node(GetNodeRequest {}).await
+        })
+        .await?
+        .into_inner()
+        .cluster_id;
+    ensure!(!cluster.is_empty(), "the engine that has answered is in no cluster yet");
+    Plan::derive(&context.client, branch, granted, &cluster).await
+}
+
+async fn cut(context: &Context, branch: &VolumeBranch, plan: &Plan) -> Result<()> {
+    let volumes: Vec<String> = plan
+        .volumes()
         .iter()
         .filter_map(|volume| own_volume(branch, &volume.handle))
         .map(str::to_owned)
@@ -192,7 +214,7 @@ async fn progress(
 ) -> Result<Finding> {
     let mut finding: Finding = Finding::new("Ready", State::Good, BRANCHED, "all PVCs are bound");
     for (index, BranchedVolume { claim, .. }) in volumes.iter().enumerate() {
-        let Some(spec) = api.get_opt(claim).await?.and_then(|claim| claim.spec) else {
+        let Some(spec) = binding::get(api, claim).await?.and_then(|claim| claim.spec) else {
             return refuse(format!("PVC {claim} was deleted"));
         };
         if spec

@@ -8,86 +8,116 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Map, Value, json};
 
 use super::grant::{Granted, refuse};
-use super::imports::{Imports, snapshot_name};
+use super::imports::snapshot_name;
+use super::stored::{self, Stored};
 use crate::claims::{Claim, DRIVER, find};
-use crate::crds::{Backup, BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus};
+use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus};
 
-/// A VolumeSnapshot or a Backup.
-struct Stored {
-    claim: String,
-    handle: String,
-    size_bytes: i64,
-    volume_mode: Option<String>,
-}
+/// As many as a group snapshot can have.
+const VOLUMES_MAX: usize = 64;
 
-pub(super) async fn make(
-    client: &Client,
-    branch: &VolumeBranch,
-    granted: &Granted,
-    status: &mut VolumeBranchStatus,
-) -> Result<()> {
-    let spec: &VolumeBranchSpec = &branch.spec;
-    let mut sources: Vec<Claim> = find(client, &spec.from, &Default::default()).await?;
-    sources.retain(|claim| granted.covers(&claim.name));
-    for claim in &mut sources {
-        claim.objects[0]["spec"]["volumeAttributesClassName"] = json!(claim.attributes_class);
-    }
-    let volumes: Vec<BranchedVolume> = if let Some(name) = spec.volume_snapshot.as_ref().or(spec.backup.as_ref()) {
-        let Some(stored) = stored(client, spec, name)
-            .await?
-            .filter(|stored| granted.covers(&stored.claim))
-        else {
+/// Volumes that a branch may read now. A plan cannot be made from a status, which a tenant may be able to write.
+pub(super) struct Plan(Vec<BranchedVolume>);
+
+impl Plan {
+    /// All that the spec asks for. `cluster` is the id of this cluster.
+    pub(super) async fn derive(
+        client: &Client,
+        branch: &VolumeBranch,
+        granted: &Granted,
+        cluster: &str,
+    ) -> Result<Self> {
+        let spec: &VolumeBranchSpec = &branch.spec;
+        let mut sources: Vec<Claim> = find(client, &spec.from, &Default::default()).await?;
+        sources.retain(|claim| granted.covers(&claim.name));
+        for claim in &mut sources {
+            claim.objects[0]["spec"]["volumeAttributesClassName"] = json!(claim.attributes_class);
+        }
+        let (name, stored): (&String, Option<Stored>) = match (&spec.backup, &spec.volume_snapshot) {
+            (Some(name), _) => (name, stored::backup(client, cluster, &spec.from, name).await?),
+            (None, Some(name)) => (name, stored::snapshot(client, &spec.from, name).await?),
+            (None, None) => return cloned(branch, sources).map(Self),
+        };
+        let Some(stored) = stored.filter(|stored| granted.covers(&stored.claim)) else {
             return refuse(format!(
                 "namespace {} has no '{name}' that is granted and ready to use",
                 spec.from
             ));
         };
-        vec![restored(branch, stored, &sources)?]
-    } else {
-        sources.retain(|claim| {
-            spec.claims
-                .as_ref()
-                .map_or(!claim.is_temporary, |names| names.contains(&claim.name))
-        });
-        let is_left_out = |name: &String| sources.iter().all(|claim| claim.name != *name);
-        if let Some(name) = spec.claims.iter().flatten().find(|name| is_left_out(name)) {
+        Ok(Self(vec![restored(branch, stored, &sources)?]))
+    }
+
+    pub(super) fn volumes(&self) -> &[BranchedVolume] {
+        &self.0
+    }
+
+    /// Puts it into the status, unless its PVCs cannot be created.
+    pub(super) async fn record(
+        self,
+        client: &Client,
+        branch: &VolumeBranch,
+        granted: &Granted,
+        status: &mut VolumeBranchStatus,
+    ) -> Result<()> {
+        let spec: &VolumeBranchSpec = &branch.spec;
+        if !(1..=VOLUMES_MAX).contains(&self.0.len()) {
             return refuse(format!(
-                "namespace {} has no granted PVC '{name}' with a Cairn volume",
-                spec.from
-            ));
-        }
-        if !(1..=64).contains(&sources.len()) {
-            return refuse(format!(
-                "namespace {} has {} granted PVCs with a Cairn volume: name 1 to 64",
+                "namespace {} has {} granted PVCs with a Cairn volume: name 1 to {VOLUMES_MAX}",
                 spec.from,
-                sources.len()
+                self.0.len()
             ));
         }
-        if spec.claims.is_none() {
-            let all = Api::<PersistentVolumeClaim>::namespaced(client.clone(), &spec.from)
-                .list(&ListParams::default())
-                .await?;
+        if spec.claims.is_none() && spec.volume_snapshot.is_none() && spec.backup.is_none() {
+            let all: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &spec.from);
             status.skipped = all
+                .list(&ListParams::default())
+                .await?
                 .iter()
                 .map(|claim| claim.name_any())
-                .filter(|name| granted.covers(name) && is_left_out(name))
+                .filter(|name| granted.covers(name) && self.0.iter().all(|volume| volume.source != *name))
                 .collect();
         }
-        sources
-            .iter()
-            .map(|claim| {
-                entry(
-                    branch,
-                    &claim.name,
-                    format!("{}@{}", claim.volume, snapshot_name(branch)),
-                    claim.objects[0].clone(),
-                )
-            })
-            .collect()
+        check(client, branch, &self.0).await?;
+        status.volumes = self.0;
+        Ok(())
+    }
+
+    /// Narrows it to the volumes that an earlier pass has recorded, in their order. Refuses any that it does not have.
+    pub(super) fn confirm(mut self, recorded: &[BranchedVolume]) -> Result<Self> {
+        let mut confirmed: Vec<BranchedVolume> = Vec::new();
+        for volume in recorded {
+            let is_same = |own: &BranchedVolume| own.claim == volume.claim && own.handle == volume.handle;
+            let Some(index) = self.0.iter().position(is_same) else {
+                return refuse(format!(
+                    "the source of PVC {} has changed, or is not granted",
+                    volume.claim
+                ));
+            };
+            confirmed.push(self.0.swap_remove(index));
+        }
+        Ok(Self(confirmed))
+    }
+}
+
+fn cloned(branch: &VolumeBranch, mut sources: Vec<Claim>) -> Result<Vec<BranchedVolume>> {
+    let spec: &VolumeBranchSpec = &branch.spec;
+    sources.retain(|claim| {
+        spec.claims
+            .as_ref()
+            .map_or(!claim.is_temporary, |names| names.contains(&claim.name))
+    });
+    let is_left_out = |name: &&String| sources.iter().all(|claim| claim.name != **name);
+    if let Some(name) = spec.claims.iter().flatten().find(is_left_out) {
+        return refuse(format!(
+            "namespace {} has no granted PVC '{name}' with a Cairn volume",
+            spec.from
+        ));
+    }
+    let clone = |claim: &Claim| {
+        let handle: String = format!("{}@{}", claim.volume, snapshot_name(branch));
+        entry(branch, &claim.name, handle, claim.objects[0].clone())
     };
-    check(client, branch, &volumes).await?;
-    status.volumes = volumes;
-    Ok(())
+    Ok(sources.iter().map(clone).collect())
 }
 
 async fn check(client: &Client, branch: &VolumeBranch, volumes: &[BranchedVolume]) -> Result<()> {
@@ -127,42 +157,6 @@ async fn check(client: &Client, branch: &VolumeBranch, volumes: &[BranchedVolume
         };
     }
     Ok(())
-}
-
-async fn stored(client: &Client, spec: &VolumeBranchSpec, name: &str) -> Result<Option<Stored>> {
-    if spec.backup.is_some() {
-        let backup: Option<Backup> = Api::namespaced(client.clone(), &spec.from).get_opt(name).await?;
-        return Ok(backup.map(|own| own.spec).filter(|own| !own.damaged).map(|own| Stored {
-            claim: own.claim.unwrap_or_default(),
-            handle: own.handle,
-            size_bytes: own.size_bytes,
-            volume_mode: None,
-        }));
-    }
-    let Imports { snapshots, contents } = Imports::new(client, &spec.from);
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let Some(snapshot) = snapshots
-        .get_opt(name)
-        .await?
-        .filter(|own| own.data["status"]["readyToUse"] == true)
-    else {
-        return Ok(None);
-    };
-    let content: Value = contents
-        .get(&text(&snapshot.data["status"]["boundVolumeSnapshotContentName"]).unwrap_or_default())
-        .await?
-        .data;
-    let is_bound: bool =
-        content["spec"]["driver"] == DRIVER && text(&content["spec"]["volumeSnapshotRef"]["uid"]) == snapshot.uid();
-    Ok(text(&content["status"]["snapshotHandle"])
-        .zip(content["status"]["restoreSize"].as_i64())
-        .filter(|_| is_bound)
-        .map(|(handle, size_bytes)| Stored {
-            claim: text(&snapshot.data["spec"]["source"]["persistentVolumeClaimName"]).unwrap_or_default(),
-            handle,
-            size_bytes,
-            volume_mode: text(&content["spec"]["sourceVolumeMode"]),
-        }))
 }
 
 fn restored(branch: &VolumeBranch, stored: Stored, sources: &[Claim]) -> Result<BranchedVolume> {

@@ -1,18 +1,20 @@
-//! Deletes the imports and snapshots of branches that have ended or were deleted.
+//! Deletes the imports and snapshots of branches that have ended, were deleted, or have lost their grant.
 //!
-//! They are listed before the branches, so one that begins meanwhile loses nothing.
+//! They are listed before the branches, so one that begins meanwhile loses nothing. The grants are read here too, because a
+//! tenant that can write a status can keep its branch from ever ending.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
 use cairn_api::claims::BRANCH_PREFIX;
 use cairn_api::control::{DeleteSnapshotRequest, ListSnapshotsRequest, Snapshot};
 use cairn_client::Engines;
-use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
+use kube::{Client, ResourceExt as _};
 
-use super::imports::{Imports, LABEL};
+use super::grant::{Granted, Refusal};
+use super::imports::{Imports, LABEL, SOURCE};
 use crate::context::Context;
 use crate::crds::VolumeBranch;
 use crate::{engines, health};
@@ -30,16 +32,32 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-async fn unfinished(context: &Context) -> Result<BTreeSet<String>> {
-    let branches: Vec<VolumeBranch> = Api::all(context.client.clone())
-        .list(&ListParams::default())
-        .await?
-        .items;
-    Ok(branches
-        .iter()
-        .filter(|branch| !super::has_ended(branch))
-        .filter_map(VolumeBranch::uid)
-        .collect())
+/// The grants of the unfinished branches that have one, by the branches' uids.
+pub(super) struct Needed(BTreeMap<String, Granted>);
+
+impl Needed {
+    pub(super) async fn read(client: &Client) -> Result<Self> {
+        let branches: Vec<VolumeBranch> = Api::all(client.clone()).list(&ListParams::default()).await?.items;
+        let mut needed: BTreeMap<String, Granted> = BTreeMap::new();
+        for branch in branches.iter().filter(|branch| !super::has_ended(branch)) {
+            match Granted::read(client, branch).await {
+                Err(error) if error.is::<Refusal>() => {}
+                granted => needed.extend(branch.uid().zip(Some(granted?))),
+            }
+        }
+        Ok(Self(needed))
+    }
+
+    /// An import of an earlier release does not name its source, and stays under any grant.
+    pub(super) fn has_import(&self, content: &DynamicObject) -> bool {
+        let granted: Option<&Granted> = content.labels().get(LABEL).and_then(|uid| self.0.get(uid));
+        granted.is_some_and(|granted| {
+            content
+                .annotations()
+                .get(SOURCE)
+                .is_none_or(|claim| granted.covers(claim))
+        })
+    }
 }
 
 async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
@@ -49,8 +67,8 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
         .await?
         .items;
     if !contents.is_empty() {
-        let needed: BTreeSet<String> = unfinished(context).await?;
-        contents.retain(|content| !needed.contains(&content.labels()[LABEL]));
+        let needed: Needed = Needed::read(&context.client).await?;
+        contents.retain(|content| !needed.has_import(content));
     }
     for content in &contents {
         let namespace: &str = content.data["spec"]["volumeSnapshotRef"]["namespace"]
@@ -77,11 +95,11 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
                 .await
         })
         .await?;
-    let needed: BTreeSet<String> = unfinished(context).await?;
+    let needed: Needed = Needed::read(&context.client).await?;
     for Snapshot { volume, name, .. } in listed.into_inner().snapshots {
         if name
             .strip_prefix(BRANCH_PREFIX)
-            .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && !needed.contains(uid))
+            .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && !needed.0.contains_key(uid))
         {
             let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
                 volume,

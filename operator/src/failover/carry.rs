@@ -9,14 +9,15 @@ use cairn_api::control::{DetachVolumeRequest, GetVolumeRequest, Volume};
 use cairn_api::labels::DRIVER;
 use cairn_client::{Failure, Kind};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Taint};
-use kube::ResourceExt;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeSpec, Pod, Taint};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
+use kube::{Client, ResourceExt};
 use serde_json::json;
 use tonic::Response;
 
 use super::taint::{TAINT, is_fenced};
 use super::watch::ObservedNodes;
+use crate::binding;
 use crate::context::{Context, Error};
 
 /// A majority that is there raises an epoch in milliseconds.
@@ -202,7 +203,7 @@ pub(crate) async fn users(context: &Context, node: &str) -> Result<Vec<User>, Er
     let there = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let mut users = Vec::new();
     for pod in all.list(&there).await? {
-        let volumes = our_volumes(context, &pod).await?;
+        let volumes = our_volumes(&context.client, &pod).await?;
         if !volumes.is_empty() {
             users.push(User {
                 pod,
@@ -237,21 +238,11 @@ fn fenceable(volume: PersistentVolumeSpec) -> Option<String> {
 }
 
 /// Our volumes that a pod uses.
-async fn our_volumes(context: &Context, pod: &Pod) -> Result<Vec<PersistentVolumeSpec>, Error> {
-    let claims: Api<PersistentVolumeClaim> =
-        Api::namespaced(context.client.clone(), &pod.namespace().unwrap_or_default());
-    let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
-    let mut ours = Vec::new();
+async fn our_volumes(client: &Client, pod: &Pod) -> Result<Vec<PersistentVolumeSpec>, Error> {
+    let namespace: String = pod.namespace().unwrap_or_default();
+    let mut ours: Vec<PersistentVolumeSpec> = Vec::new();
     for claim in claims_of(pod) {
-        let Some(claim) = claims.get_opt(&claim).await? else {
-            continue;
-        };
-        let Some(volume) = claim.spec.and_then(|spec| spec.volume_name) else {
-            continue;
-        };
-        let volume = volumes.get_opt(&volume).await?;
-        let is_ours = |spec: &PersistentVolumeSpec| spec.csi.as_ref().is_some_and(|source| source.driver == DRIVER);
-        ours.extend(volume.and_then(|volume| volume.spec).filter(is_ours));
+        ours.extend(binding::volume_of_claim(client, &namespace, &claim).await?);
     }
     Ok(ours)
 }

@@ -92,14 +92,14 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
 async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRevertStatus) -> Result<Finding, Error> {
     let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
     let undo: String = format!("{UNDO_PREFIX}{}", object.uid().unwrap_or_default());
+    let volume: String = target::volume(&context.client, object).await?;
     if !status.snapshot.is_empty() {
-        match revert::progress(&engines, &status.volume, &undo).await {
+        match revert::progress(&engines, &volume, &undo).await {
             Err(failure) if failure.kind == Kind::Conflict && !has_reason(object, &[REVERTING]) => {}
             progress => return Ok(begun(&progress?, undo, status)),
         }
     }
-    let volume: String = target::volume(&context.client, object).await?;
-    check_current(object, &volume, status)?;
+    check_current(object)?;
     if status.snapshot.is_empty() {
         let plan: RevertPlan = choose(context, &engines, object, &volume).await?;
         (status.plan, status.volume, status.snapshot) = (describe(&plan), volume, plan.to);
@@ -130,7 +130,7 @@ async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRever
     Ok(begun(&progress, undo, status))
 }
 
-fn check_current(object: &VolumeRevert, volume: &str, status: &VolumeRevertStatus) -> Result<(), Failure> {
+fn check_current(object: &VolumeRevert) -> Result<(), Failure> {
     let age_s: i64 = object
         .creation_timestamp()
         .map_or(0, |created| Timestamp::now().as_second() - created.0.as_second());
@@ -138,8 +138,6 @@ fn check_current(object: &VolumeRevert, volume: &str, status: &VolumeRevertStatu
         "it was restored from a backup"
     } else if age_s > WAIT_S_MAX {
         "it could not begin within an hour"
-    } else if !["", volume].contains(&status.volume.as_str()) {
-        "the PVC has another volume now"
     } else {
         return Ok(());
     };

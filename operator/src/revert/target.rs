@@ -1,11 +1,11 @@
 //! Finds the volume and the snapshot that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
 
-use cairn_api::labels::DRIVER;
 use cairn_client::{Failure, Kind};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use kube::api::DynamicObject;
 use kube::{Client, ResourceExt};
 
+use crate::binding;
 use crate::context::Error;
 use crate::crds::VolumeRevert;
 
@@ -13,6 +13,7 @@ fn missing(what: String) -> Error {
     Failure::new(Kind::NotFound, what, "").into()
 }
 
+/// The PVC's volume. The status may only confirm it, since a tenant may be able to write any volume's name there.
 pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<String, Error> {
     let unbound = || {
         missing(format!(
@@ -20,21 +21,20 @@ pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<Str
             revert.spec.claim
         ))
     };
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &revert.namespace().unwrap_or_default());
-    let claim: PersistentVolumeClaim = claims.get_opt(&revert.spec.claim).await?.ok_or_else(unbound)?;
-    let name: &str = claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.volume_name.as_deref())
+    let namespace: String = revert.namespace().unwrap_or_default();
+    let spec: PersistentVolumeSpec = binding::volume_of_claim(client, &namespace, &revert.spec.claim)
+        .await?
         .ok_or_else(unbound)?;
-    let volume: Option<PersistentVolume> = Api::all(client.clone()).get_opt(name).await?;
-    let spec = volume
-        .and_then(|volume| volume.spec)
-        .filter(|spec| spec.claim_ref.as_ref().is_some_and(|bound| bound.uid == claim.uid()))
-        .ok_or_else(unbound)?;
-    let source = spec.csi.filter(|source| source.driver == DRIVER).ok_or_else(unbound)?;
+    let source = spec.csi.ok_or_else(unbound)?;
     if source.read_only == Some(true) || spec.access_modes.iter().flatten().all(|mode| mode == "ReadOnlyMany") {
         return Err(missing(format!("PVC '{}' is read-only", revert.spec.claim)));
+    }
+    let recorded: &str = revert.status.as_ref().map_or("", |status| &status.volume);
+    if !["", &source.volume_handle].contains(&recorded) {
+        return Err(missing(format!(
+            "PVC '{}' has another volume now, which was not reverted",
+            revert.spec.claim
+        )));
     }
     Ok(source.volume_handle)
 }
@@ -46,21 +46,37 @@ pub(super) async fn snapshot(client: &Client, namespace: &str, name: &str, volum
             "there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup"
         ))
     };
-    let [snapshots, contents]: [ApiResource; 2] = ["VolumeSnapshot", "VolumeSnapshotContent"]
-        .map(|kind| ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind)));
-    let snapshot: DynamicObject = Api::namespaced_with(client.clone(), namespace, &snapshots)
-        .get_opt(name)
+    let snapshot: DynamicObject = binding::get(&binding::snapshots(client, namespace), name)
         .await?
         .ok_or_else(unknown)?;
-    let content: &str = snapshot.data["status"]["boundVolumeSnapshotContentName"]
-        .as_str()
-        .ok_or_else(unknown)?;
-    let content: DynamicObject = Api::all_with(client.clone(), &contents)
-        .get_opt(content)
-        .await?
-        .ok_or_else(unknown)?;
+    let content: DynamicObject = binding::content_of(client, &snapshot).await?.ok_or_else(unknown)?;
     let handle: Option<&str> = content.data["status"]["snapshotHandle"].as_str();
     handle
         .and_then(|handle| Some(handle.strip_prefix(volume)?.strip_prefix('@')?.to_owned()))
         .ok_or_else(unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::fakes::{self, bound_claim, resource};
+
+    #[tokio::test]
+    async fn a_status_cannot_name_another_volume_than_that_of_the_pvc() {
+        let client: Client = fakes::client(
+            [
+                bound_claim("ci", "own", "builds"),
+                bound_claim("shop", "data", "orders"),
+            ]
+            .concat(),
+        );
+        for (recorded, found) in [("", Some("builds")), ("builds", Some("builds")), ("orders", None)] {
+            let mut revert: Value = resource("VolumeRevert", "ci", "undo", &json!({"claim": "own"}));
+            revert["status"] = json!({"volume": recorded, "snapshot": "monday"});
+            let revert: VolumeRevert = serde_json::from_value(revert).unwrap();
+            assert_eq!(volume(&client, &revert).await.ok().as_deref(), found);
+        }
+    }
 }

@@ -8,10 +8,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::api::{Patch, PatchParams};
-use kube::core::{ApiResource, GroupVersionKind, Selector};
+use kube::core::Selector;
 use serde_json::json;
 
 use super::snapshot::ScheduledSnapshot;
+use crate::binding;
 use crate::context::{Context, Error};
 use crate::crds::SnapshotSchedule;
 
@@ -44,7 +45,7 @@ pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSel
         let is_ours = match claim.annotations().get(PROVISIONER) {
             Some(provisioner) => provisioner == DRIVER,
             // Somebody has made the volume by hand.
-            None => volumes.get_opt(&volume).await?.is_some_and(|volume| {
+            None => binding::get(&volumes, &volume).await?.is_some_and(|volume| {
                 let source = volume.spec.and_then(|spec| spec.csi);
                 source.is_some_and(|source| source.driver == DRIVER)
             }),
@@ -65,8 +66,7 @@ pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSel
 }
 
 fn snapshots(context: &Context, namespace: &str) -> Api<DynamicObject> {
-    let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshot");
-    Api::namespaced_with(context.client.clone(), namespace, &ApiResource::from_gvk(&kind))
+    binding::snapshots(&context.client, namespace)
 }
 
 /// The snapshots that a schedule has made. `None` where Kubernetes knows no snapshots.

@@ -74,6 +74,8 @@ const COMMANDS_ROWS: Rows = &[
 
 const OPERATOR: &str = "operator/src";
 const OPERATOR_ROWS: Rows = &[
+    &["fakes", "hash"],
+    &["backup_owner", "binding"],
     &[
         "args",
         "backoff",
@@ -81,7 +83,6 @@ const OPERATOR_ROWS: Rows = &[
         "conditions",
         "crds",
         "error",
-        "hash",
         "hooks",
         "pods",
         "quorums",

@@ -1,0 +1,129 @@
+//! The namespace `ci` can write all of its own objects, and wants the data of `shop`.
+
+use anyhow::Result;
+use kube::Client;
+use serde_json::{Value, json};
+
+use super::grant::{Granted, Refusal};
+use super::imports::{LABEL, SOURCE, snapshot_name};
+use super::plan::Plan;
+use super::sweep;
+use crate::backup_owner::BackupOwner;
+use crate::crds::{BranchedVolume, VolumeBranch};
+use crate::fakes::{self, bound_claim, bound_snapshot, resource};
+
+const CLUSTER: &str = "here";
+
+fn branch(spec: &Value) -> Value {
+    resource("VolumeBranch", "ci", "copy", spec)
+}
+
+fn grant(claims: &[&str]) -> Value {
+    resource("VolumeGrant", "shop", "ci", &json!({"to": ["ci"], "claims": claims}))
+}
+
+/// The plan of a branch in a cluster with these objects, and with two PVCs in `shop` and one in `ci`.
+async fn plan(spec: &Value, mut objects: Vec<Value>) -> Result<Plan> {
+    for (namespace, name, volume) in [
+        ("shop", "data", "orders"),
+        ("shop", "log", "logs"),
+        ("ci", "own", "builds"),
+    ] {
+        objects.extend(bound_claim(namespace, name, volume));
+    }
+    let (client, branch): (Client, VolumeBranch) = (fakes::client(objects), serde_json::from_value(branch(spec))?);
+    let granted: Granted = Granted::read(&client, &branch).await?;
+    Plan::derive(&client, &branch, &granted, CLUSTER).await
+}
+
+fn is_refused<T>(result: Result<T>) -> bool {
+    result.err().is_some_and(|error| error.is::<Refusal>())
+}
+
+#[tokio::test]
+async fn a_backup_object_gives_only_backups_of_its_own_namespace() {
+    let handle = |cluster: &str, namespace: &str, volume: &str| {
+        let name: String = BackupOwner::new(cluster, namespace).backup_name("nightly", 0);
+        format!("vault/{volume}@{name}")
+    };
+    let restore = async |handle: &str| {
+        let backup: Value = json!({"handle": handle, "sizeBytes": 4096, "damaged": false});
+        let spec: Value = json!({"from": "ci", "backup": "b", "claimName": "new", "storageClassName": "cairn"});
+        plan(&spec, vec![resource("Backup", "ci", "b", &backup)]).await
+    };
+    let own: String = handle(CLUSTER, "ci", "deleted");
+    assert_eq!(restore(&own).await.unwrap().volumes()[0].handle, own);
+    let branch: VolumeBranch = serde_json::from_value(branch(&json!({"from": "ci"}))).unwrap();
+    for forged in [
+        handle(CLUSTER, "shop", "orders"),
+        handle("elsewhere", "ci", "builds"),
+        "vault/orders@monday".to_owned(),
+        "vault/orders".to_owned(),
+        "orders@monday".to_owned(),
+        format!("orders@{}", snapshot_name(&branch)),
+    ] {
+        assert!(is_refused(restore(&forged).await), "{forged}");
+    }
+}
+
+#[tokio::test]
+async fn a_status_cannot_add_to_the_plan() {
+    let granted = async || plan(&json!({"from": "shop"}), vec![grant(&["log"])]).await.unwrap();
+    let recorded: Vec<BranchedVolume> = granted().await.volumes().to_vec();
+    assert_eq!(granted().await.confirm(&recorded).unwrap().volumes(), recorded);
+
+    let forged: BranchedVolume = BranchedVolume {
+        handle: recorded[0].handle.replace("logs@", "orders@"),
+        ..recorded[0].clone()
+    };
+    assert!(is_refused(granted().await.confirm(std::slice::from_ref(&forged))));
+    let own: Plan = plan(&json!({"from": "ci"}), Vec::new()).await.unwrap();
+    assert!(is_refused(own.confirm(&[forged])), "no grant is needed here");
+    let repeated: Vec<BranchedVolume> = vec![recorded[0].clone(); 2];
+    assert!(is_refused(granted().await.confirm(&repeated)));
+
+    let converted: BranchedVolume = BranchedVolume {
+        manifest: recorded[0].manifest.replace("Block", "Filesystem"),
+        ..recorded[0].clone()
+    };
+    assert_ne!(converted, recorded[0]);
+    assert_eq!(granted().await.confirm(&[converted]).unwrap().volumes(), recorded);
+}
+
+#[tokio::test]
+async fn a_pvc_that_is_created_meanwhile_does_not_join_the_branch() {
+    let spec: Value = json!({"from": "shop"});
+    let first: Plan = plan(&spec, vec![grant(&["log"])]).await.unwrap();
+    let later: Plan = plan(&spec, vec![grant(&["data", "log"])]).await.unwrap();
+    assert_eq!(later.volumes().len(), 2);
+    assert_eq!(later.confirm(first.volumes()).unwrap().volumes(), first.volumes());
+}
+
+#[tokio::test]
+async fn an_import_cannot_be_imported_again() {
+    let spec: Value = json!({"from": "ci", "volumeSnapshot": "s", "claimName": "new", "storageClassName": "cairn"});
+    let mut objects: [Value; 2] = bound_snapshot("ci", "s", "", "orders@monday");
+    assert!(plan(&spec, objects.to_vec()).await.is_ok());
+    objects[1]["metadata"]["labels"] = json!({LABEL: "another branch"});
+    assert!(is_refused(plan(&spec, objects.to_vec()).await));
+}
+
+#[tokio::test]
+async fn an_import_ends_with_its_grant_whatever_the_status_says() {
+    let branch: Value = branch(&json!({"from": "shop"}));
+    let [_, mut import]: [Value; 2] = bound_snapshot("ci", "s", "", "orders@monday");
+    import["metadata"]["labels"] = json!({LABEL: branch["metadata"]["uid"]});
+    import["metadata"]["annotations"] = json!({SOURCE: "data"});
+    for (grants, is_needed) in [
+        (vec![grant(&["data"])], true),
+        (vec![grant(&["log"])], false),
+        (vec![], false),
+    ] {
+        let client: Client = fakes::client([grants, vec![branch.clone()]].concat());
+        let needed: sweep::Needed = sweep::Needed::read(&client).await.unwrap();
+        assert_eq!(
+            needed.has_import(&serde_json::from_value(import.clone()).unwrap()),
+            is_needed
+        );
+    }
+}
