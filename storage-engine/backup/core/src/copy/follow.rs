@@ -79,6 +79,20 @@ impl Replicator<'_> {
         volumes.try_for_each(|volume| self.site.add_mark(volume, &mark))
     }
 
+    /// Refuses a round that would put an encrypted volume's data on an unencrypted one. That one is not replaced automatically: it has
+    /// the last complete round, or a former primary's writes.
+    fn require_encryption(self, round: &Round, volumes: &BTreeSet<String>) -> Result<()> {
+        for volume in volumes.iter().filter(|volume| round.members[*volume].shape.encrypted) {
+            if self.site.state(volume)? != VolumeState::Outside && !self.site.shape(volume)?.encrypted {
+                return Err(Error::Locked(format!(
+                    "volume '{volume}' is encrypted on the primary but not in this cluster, so no round is applied: clone it if you need its content, then run `cairn volume delete {volume} --force --snapshots` here to get an encrypted standby"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The only way by which another cluster's data gets into a volume.
     pub(super) fn download(
         self,
         role: &Role,
@@ -87,10 +101,13 @@ impl Replicator<'_> {
         positions: BTreeMap<String, Position>,
     ) -> Result<()> {
         let volumes: BTreeSet<String> = role.members_of(round);
+        self.require_encryption(round, &volumes)?;
         for (volume, member) in round.members.iter().filter(|(volume, _)| volumes.contains(*volume)) {
             self.site.provide(volume, &member.shape, member.id()?.size_bytes)?;
         }
         let tokens: Tokens = self.fence(role, &volumes, true)?;
+        // A name may have got another volume since. From here on, the tokens stand for the volumes.
+        self.require_encryption(round, &volumes)?;
         let mut download: Download<'_> = Download {
             copy: self,
             role,

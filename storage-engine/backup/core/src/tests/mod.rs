@@ -4,6 +4,7 @@ mod cases;
 mod choices;
 mod collections;
 mod copies;
+mod encryption;
 mod losses;
 mod releases;
 mod scene;

@@ -45,6 +45,7 @@ pub(super) struct Disk {
     /// The last promotion that it was opened for.
     pub(super) since: u64,
     pub(super) is_dismissed: bool,
+    pub(super) is_encrypted: bool,
     pub(super) mark: Mark,
     /// When the engines fence it.
     pub(super) lease_end_s: Option<u64>,
@@ -176,8 +177,11 @@ impl Site for Model<'_> {
         self.with(volume, |disk, _| Ok(disk.mark.clone()))
     }
 
-    fn shape(&self, _: &str) -> Result<Shape> {
-        Ok(Shape::default())
+    fn shape(&self, volume: &str) -> Result<Shape> {
+        Ok(Shape {
+            encrypted: self.clusters.lock().unwrap().disks[&(self.site, volume.to_owned())].is_encrypted,
+            ..Shape::default()
+        })
     }
 
     fn enrol(&self, _: &BTreeSet<String>) -> Result<()> {
@@ -191,12 +195,15 @@ impl Site for Model<'_> {
         })
     }
 
-    fn provide(&self, volume: &str, _: &Shape, size_bytes: u64) -> Result<()> {
+    fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
         let end: usize = (size_bytes / BLOCK_BYTES).try_into().unwrap();
         self.turn()?
             .disks
             .entry((self.site, volume.to_owned()))
-            .or_default()
+            .or_insert_with(|| Disk {
+                is_encrypted: shape.encrypted,
+                ..Disk::default()
+            })
             .head
             .write(end..end, 0);
         Ok(())
