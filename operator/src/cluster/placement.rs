@@ -195,7 +195,7 @@ impl Placement {
     /// Lets go of a node that nobody needs.
     pub(super) async fn release(&self, context: &Context) -> Result<(), Error> {
         let Some(node) = &self.release else { return Ok(()) };
-        let users = failover::users(context, node).await?;
+        let users = failover::users(&context.client, node).await?;
         if let Some(user) = users.first() {
             tracing::info!(
                 node,

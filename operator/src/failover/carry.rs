@@ -1,6 +1,6 @@
 //! Executes failover decisions in the order that keeps data safe: fence the volumes, taint the Node, then force-delete the pods.
 //!
-//! A client of a shared filesystem cannot be fenced, so a pod that has no other volume is left to Kubernetes.
+//! [`super::users`] decides which pods may be deleted.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use cairn_api::control::{DetachVolumeRequest, GetVolumeRequest, Volume};
 use cairn_api::labels::DRIVER;
 use cairn_client::{Failure, Kind};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeSpec, Pod, Taint};
-use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
-use kube::{Client, ResourceExt};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use kube::ResourceExt;
+use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 use tonic::Response;
 
 use super::taint::{TAINT, is_fenced};
+use super::users::{User, deletable, stuck, users};
 use super::watch::ObservedNodes;
-use crate::binding;
+use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 
 /// A majority that is there raises an epoch in milliseconds.
@@ -35,40 +36,37 @@ pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -
     }
     change_taint(context, name, true).await?;
     forget_attachments(context, name).await?;
-    for user in free(users(context, name).await?.iter(), &failures) {
+    let users: Vec<User> = users(&context.client, name).await?;
+    for user in deletable(users.iter(), &failures) {
         delete(context, name, &user.pod).await?;
     }
+    report_writers(context, name, &users).await;
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }
 
 /// Helps pods that Kubernetes wants to end on a node whose kubelet is dead and whose engine lives: nobody else will. Their volumes are taken from
 /// the node, and they are deleted. Others run on.
 pub(super) async fn release(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
-    let users = users(context, name).await?;
+    let users: Vec<User> = users(&context.client, name).await?;
     let ending = stuck(&users);
     let is_theirs = |volume: &String| ending.iter().any(|user| user.volumes.contains(volume));
     let held: Vec<String> = held_by(seen, name).filter(is_theirs).collect();
     let mut failures = take(context, seen, name, &held).await;
-    for user in free(ending.into_iter(), &failures) {
+    for user in deletable(ending.into_iter(), &failures) {
         delete(context, name, &user.pod).await?;
     }
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// The pods that wait for none of the volumes that could not be taken.
-fn free<'a>(users: impl Iterator<Item = &'a User>, failures: &[(String, Error)]) -> Vec<&'a User> {
-    let waits = |user: &User| failures.iter().any(|(volume, _)| user.volumes.contains(volume));
-    users.filter(|user| !user.volumes.is_empty() && !waits(user)).collect()
-}
-
-/// The pods that are to end and share no volume with one that is not.
-fn stuck(users: &[User]) -> Vec<&User> {
-    let (ending, staying): (Vec<&User>, Vec<&User>) = users
-        .iter()
-        .partition(|user| user.pod.metadata.deletion_timestamp.is_some());
-    let is_shared = |volume: &String| staying.iter().any(|other| other.volumes.contains(volume));
-    let alone = ending.into_iter().filter(|user| !user.volumes.iter().any(is_shared));
-    alone.collect()
+/// Tells the owners of pods that write to a shared filesystem why those do not fail over.
+async fn report_writers(context: &Context, node: &str, users: &[User]) {
+    let why: String = format!(
+        "node {node} is unreachable, and its writes to a shared filesystem cannot be fenced: power it off, then force-delete this pod"
+    );
+    let finding: Finding = Finding::new("Failover", State::Underway, "WaitingForPowerOff", why);
+    for user in users.iter().filter(|user| user.writes_share) {
+        context.tell(&user.pod, &[&finding]).await;
+    }
 }
 
 fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = String> + 'a {
@@ -190,30 +188,6 @@ async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> 
     Ok(())
 }
 
-/// A pod that uses volumes of ours.
-pub(crate) struct User {
-    pub(crate) pod: Pod,
-    /// The names of those that can be fenced.
-    volumes: Vec<String>,
-}
-
-/// The pods of a node that use our volumes.
-pub(crate) async fn users(context: &Context, node: &str) -> Result<Vec<User>, Error> {
-    let all: Api<Pod> = Api::all(context.client.clone());
-    let there = ListParams::default().fields(&format!("spec.nodeName={node}"));
-    let mut users = Vec::new();
-    for pod in all.list(&there).await? {
-        let volumes = our_volumes(&context.client, &pod).await?;
-        if !volumes.is_empty() {
-            users.push(User {
-                pod,
-                volumes: volumes.into_iter().filter_map(fenceable).collect(),
-            });
-        }
-    }
-    Ok(users)
-}
-
 /// Deletes a pod of a node whose kubelet cannot confirm its end: no other pod of the same name starts before it is gone.
 async fn delete(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
     let namespace = pod.namespace().unwrap_or_default();
@@ -231,93 +205,12 @@ async fn delete(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
     Ok(())
 }
 
-/// The name of a volume that is not a shared filesystem.
-fn fenceable(volume: PersistentVolumeSpec) -> Option<String> {
-    let is_shared: bool = volume.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany");
-    (!is_shared || volume.volume_mode.as_deref() == Some("Block")).then_some(volume.csi?.volume_handle)
-}
-
-/// Our volumes that a pod uses.
-async fn our_volumes(client: &Client, pod: &Pod) -> Result<Vec<PersistentVolumeSpec>, Error> {
-    let namespace: String = pod.namespace().unwrap_or_default();
-    let mut ours: Vec<PersistentVolumeSpec> = Vec::new();
-    for claim in claims_of(pod) {
-        ours.extend(binding::volume_of_claim(client, &namespace, &claim).await?);
-    }
-    Ok(ours)
-}
-
-/// The names of a pod's claims, those that were made for it included.
-fn claims_of(pod: &Pod) -> Vec<String> {
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
-    volumes
-        .into_iter()
-        .flatten()
-        .filter_map(|volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-            (Some(claim), _) => Some(claim.claim_name.clone()),
-            (None, Some(_)) => Some(format!("{}-{}", pod.name_any(), volume.name)),
-            (None, None) => None,
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
     use std::future::ready;
 
     use super::*;
-
-    #[test]
-    fn a_pods_claims_are_those_it_names_and_those_made_for_it() {
-        let pod = json!({"metadata": {"name": "db-0"}, "spec": {"containers": [], "volumes": [
-            {"name": "data", "persistentVolumeClaim": {"claimName": "data-db-0"}},
-            {"name": "scratch", "ephemeral": {}},
-            {"name": "tmp", "emptyDir": {}},
-        ]}});
-        let pod: Pod = serde_json::from_value(pod).unwrap();
-        assert_eq!(claims_of(&pod), ["data-db-0", "db-0-scratch"]);
-    }
-
-    #[test]
-    fn only_pods_that_are_to_end_are_helped_and_none_that_shares_a_volume() {
-        let user = |name: &str, is_ending: bool, volumes: &[&str]| {
-            let mut pod = json!({"metadata": {"name": name}});
-            if is_ending {
-                pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-            }
-            User {
-                pod: serde_json::from_value(pod).unwrap(),
-                volumes: volumes.iter().map(|volume| (*volume).to_owned()).collect(),
-            }
-        };
-        let users = [
-            user("a", true, &["v"]),
-            user("b", false, &["w"]),
-            user("c", true, &["w", "x"]),
-        ];
-        let names = |users: Vec<&User>| -> Vec<String> { users.iter().map(|user| user.pod.name_any()).collect() };
-        assert_eq!(names(stuck(&users)), ["a"]);
-        let failures = [("w".to_owned(), Error::Uninstalled)];
-        assert_eq!(names(free(users.iter(), &failures)), ["a"], "others wait for w");
-    }
-
-    #[test]
-    fn a_pod_with_only_a_shared_filesystem_is_not_deleted() {
-        for (access, mode, deleted) in [
-            ("ReadWriteMany", "Filesystem", 0),
-            ("ReadWriteMany", "Block", 1),
-            ("ReadWriteOnce", "Filesystem", 1),
-        ] {
-            let spec =
-                json!({"accessModes": [access], "volumeMode": mode, "csi": {"driver": DRIVER, "volumeHandle": "v"}});
-            let user: User = User {
-                pod: Pod::default(),
-                volumes: Vec::from_iter(fenceable(serde_json::from_value(spec).unwrap())),
-            };
-            assert_eq!(free([&user].into_iter(), &[]).len(), deleted, "{access} {mode}");
-        }
-    }
 
     #[tokio::test]
     async fn volumes_without_a_majority_are_waited_for_together() {

@@ -12,6 +12,7 @@ mod decide;
 mod leases;
 mod legacy;
 mod taint;
+mod users;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -21,10 +22,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::sync::watch::Receiver;
 
-pub(crate) use self::carry::users;
 use self::decide::Decision;
 use self::leases::Leases;
 pub(crate) use self::taint::is_fenced;
+pub(crate) use self::users::users;
 use self::watch::Watch;
 use crate::context::{Context, Error};
 

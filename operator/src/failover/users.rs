@@ -1,0 +1,222 @@
+//! The pods of a node that use Cairn volumes, and which of them may be force-deleted.
+//!
+//! Deleting a pod starts its successor, so the pod must be unable to write by then. The engines cannot fence a client of a shared
+//! filesystem: if its node was only cut off, it flushes old pages over the successor's files when it returns. So a pod that can write to
+//! one is left to Kubernetes, whatever other volumes it has.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeSpec, Pod, Volume};
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt as _};
+
+use crate::binding;
+use crate::context::Error;
+
+/// The attribute by which a static PersistentVolume is a shared filesystem, whatever its access modes are.
+const SHARED_FILESYSTEM: &str = "sharedFilesystem";
+
+/// A pod that uses Cairn volumes.
+pub(crate) struct User {
+    pub(crate) pod: Pod,
+    /// The names of those that can be fenced.
+    pub(super) volumes: Vec<String>,
+    /// Whether it can write to a shared filesystem.
+    pub(super) writes_share: bool,
+}
+
+/// The pods of a node that use Cairn volumes.
+pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Error> {
+    let all: Api<Pod> = Api::all(client.clone());
+    let there: ListParams = ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let mut users: Vec<User> = Vec::new();
+    for pod in all.list(&there).await? {
+        users.extend(user(client, pod).await?);
+    }
+    Ok(users)
+}
+
+async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
+    let namespace: String = pod.namespace().unwrap_or_default();
+    let (mut volumes, mut has_share, mut writes_share): (Vec<String>, bool, bool) = (Vec::new(), false, false);
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        let Some(claim) = claim_of(&pod, volume) else { continue };
+        match binding::volume_of_claim(client, &namespace, &claim).await? {
+            Some(bound) if is_share(&bound) => {
+                has_share = true;
+                writes_share |= is_writable(&pod, volume);
+            }
+            bound => volumes.extend(bound.and_then(|bound| Some(bound.csi?.volume_handle))),
+        }
+    }
+    Ok((has_share || !volumes.is_empty()).then_some(User {
+        pod,
+        volumes,
+        writes_share,
+    }))
+}
+
+/// The PVC that a pod's volume names, or that was made for it.
+fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(claim), _) => Some(claim.claim_name.clone()),
+        (None, Some(_)) => Some(format!("{}-{}", pod.name_any(), volume.name)),
+        (None, None) => None,
+    }
+}
+
+fn is_share(volume: &PersistentVolumeSpec) -> bool {
+    let attributes = volume.csi.as_ref().and_then(|source| source.volume_attributes.as_ref());
+    let is_marked: bool = attributes.is_some_and(|all| all.contains_key(SHARED_FILESYSTEM));
+    volume.volume_mode.as_deref() != Some("Block")
+        && (is_marked || volume.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
+}
+
+/// Whether any container mounts the volume for writing.
+fn is_writable(pod: &Pod, volume: &Volume) -> bool {
+    let read_only: Option<bool> = volume
+        .persistent_volume_claim
+        .as_ref()
+        .and_then(|claim| claim.read_only);
+    let mounts = pod.spec.iter().flat_map(|spec| {
+        let declared = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let ephemeral = spec.ephemeral_containers.iter().flatten();
+        declared
+            .map(|container| &container.volume_mounts)
+            .chain(ephemeral.map(|container| &container.volume_mounts))
+    });
+    read_only != Some(true)
+        && mounts
+            .flatten()
+            .flatten()
+            .any(|mount| mount.name == volume.name && mount.read_only != Some(true))
+}
+
+/// The pods that can write nothing once their volumes are fenced, and have none of those for which that has failed.
+pub(super) fn deletable<'a>(users: impl Iterator<Item = &'a User>, failures: &[(String, Error)]) -> Vec<&'a User> {
+    let waits = |user: &User| failures.iter().any(|(volume, _)| user.volumes.contains(volume));
+    users
+        .filter(|user| !user.writes_share && !user.volumes.is_empty() && !waits(user))
+        .collect()
+}
+
+/// The pods that are to end and can be stopped, and share no volume with one that stays.
+pub(super) fn stuck(users: &[User]) -> Vec<&User> {
+    let (ending, staying): (Vec<&User>, Vec<&User>) = users
+        .iter()
+        .partition(|user| user.pod.metadata.deletion_timestamp.is_some() && !user.writes_share);
+    let is_shared = |volume: &String| staying.iter().any(|other| other.volumes.contains(volume));
+    let alone = ending.into_iter().filter(|user| !user.volumes.iter().any(is_shared));
+    alone.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::fakes::{self, bound_claim};
+
+    /// A pod that mounts these PVCs for writing.
+    fn pod(name: &str, claims: &[&str]) -> Value {
+        let volumes = claims
+            .iter()
+            .map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+        let mounts = claims.iter().map(|claim| json!({"name": claim, "mountPath": claim}));
+        json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "shop", "name": name},
+            "spec": {"volumes": Vec::from_iter(volumes), "containers": [{"name": "main", "volumeMounts": Vec::from_iter(mounts)}]},
+        })
+    }
+
+    fn ending(mut pod: Value) -> Value {
+        pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        pod
+    }
+
+    /// Each PVC has the volume of its name. `share` and `static` are shared filesystems, and `disk` is a shared block volume.
+    async fn users_among(mut objects: Vec<Value>) -> Vec<User> {
+        for (name, access, mode) in [
+            ("v", "ReadWriteOnce", "Filesystem"),
+            ("w", "ReadWriteOnce", "Filesystem"),
+            ("x", "ReadWriteOnce", "Block"),
+            ("db-scratch", "ReadWriteOnce", "Filesystem"),
+            ("disk", "ReadWriteMany", "Block"),
+            ("share", "ReadWriteMany", "Filesystem"),
+            ("static", "ReadWriteOnce", "Filesystem"),
+        ] {
+            let [claim, mut volume]: [Value; 2] = bound_claim("shop", name, name);
+            volume["spec"]["accessModes"] = json!([access]);
+            volume["spec"]["volumeMode"] = json!(mode);
+            if name == "static" {
+                volume["spec"]["csi"]["volumeAttributes"] = json!({SHARED_FILESYSTEM: "true"});
+            }
+            objects.extend([claim, volume]);
+        }
+        users(&fakes::client(objects), "node").await.unwrap()
+    }
+
+    fn names(users: &[&User]) -> Vec<String> {
+        users.iter().map(|user| user.pod.name_any()).collect()
+    }
+
+    #[tokio::test]
+    async fn a_pods_volumes_are_those_it_names_and_those_made_for_it() {
+        let mut db: Value = pod("db", &["v"]);
+        db["spec"]["volumes"].as_array_mut().unwrap().extend([
+            json!({"name": "scratch", "ephemeral": {}}),
+            json!({"name": "tmp", "emptyDir": {}}),
+        ]);
+        assert_eq!(users_among(vec![db]).await[0].volumes, ["v", "db-scratch"]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_cannot_claim_the_volume_of_another_pvc_or_stop_the_failover() {
+        let objects: Vec<Value> = vec![fakes::claim("shop", "stolen", "v"), pod("a", &["stolen", "no name"])];
+        assert!(users_among(objects).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_pods_that_are_to_end_are_helped_and_none_that_shares_a_volume() {
+        let pods: Vec<Value> = vec![
+            ending(pod("a", &["v"])),
+            pod("b", &["w"]),
+            ending(pod("c", &["w", "x"])),
+        ];
+        let users: Vec<User> = users_among(pods).await;
+        assert_eq!(names(&stuck(&users)), ["a"]);
+        let failures: [(String, Error); 1] = [("w".to_owned(), Error::Uninstalled)];
+        assert_eq!(names(&deletable(users.iter(), &failures)), ["a"], "others wait for w");
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_can_write_to_a_shared_filesystem_is_not_deleted() {
+        let [mut reader, mut mounter, mut sidecar]: [Value; 3] =
+            ["reader", "mounter", "sidecar"].map(|name| pod(name, &["share", "w"]));
+        reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
+        sidecar["spec"]["initContainers"] = sidecar["spec"]["containers"].clone();
+        for pod in [&mut mounter, &mut sidecar] {
+            pod["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
+        }
+        let users: Vec<User> = users_among(vec![
+            pod("writer", &["v", "share"]),
+            pod("static", &["v", "static"]),
+            pod("only", &["share"]),
+            pod("guest", &["disk"]),
+            reader,
+            mounter,
+            sidecar,
+        ])
+        .await;
+        assert_eq!(users.len(), 7);
+        assert_eq!(names(&deletable(users.iter(), &[])), ["guest", "reader", "mounter"]);
+    }
+
+    #[tokio::test]
+    async fn a_writer_of_a_shared_filesystem_keeps_its_volumes_under_a_dead_kubelet() {
+        let pods: [Value; 3] = [
+            pod("writer", &["v", "share"]),
+            pod("helper", &["v"]),
+            pod("other", &["w"]),
+        ];
+        assert_eq!(names(&stuck(&users_among(pods.map(ending).into()).await)), ["other"]);
+    }
+}
