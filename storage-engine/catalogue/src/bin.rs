@@ -1,6 +1,9 @@
 //! What is purged from the bin: entries that have expired, that exceed a limit, or whose space a disk needs.
+//!
+//! What is purged early comes from the tenant that holds most, so that one tenant's deletions do not end the retention of all others.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
@@ -55,15 +58,60 @@ pub fn snapshots_max(catalogue: &Catalogue, group: GroupId) -> usize {
     }
 }
 
-/// The oldest entries beyond the limits.
+/// The entries beyond the limits.
 fn overflow(catalogue: &Catalogue) -> impl Iterator<Item = (Binned, Item)> {
-    let mut places: BTreeMap<Option<GroupId>, usize> = BTreeMap::from([(None, VOLUMES_MAX)]);
-    catalogue.bin().into_iter().rev().filter(move |(_, item)| {
+    let (volumes, snapshots): (Vec<_>, Vec<_>) = catalogue
+        .bin()
+        .into_iter()
+        .partition(|(_, item)| item.snapshot.is_none());
+    let excess: u64 = volumes.len().saturating_sub(VOLUMES_MAX) as u64;
+    let mut places: BTreeMap<GroupId, usize> = BTreeMap::new();
+    let oldest = snapshots.into_iter().rev().filter(move |(_, item)| {
         let left: &mut usize = places
-            .entry(item.snapshot.and(Some(item.group)))
+            .entry(item.group)
             .or_insert_with(|| snapshots_max(catalogue, item.group));
         std::mem::replace(left, left.saturating_sub(1)) == 0
-    })
+    });
+    oldest.chain(evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess))
+}
+
+/// One tenant's part of the bin. Volumes without a tenant count as one.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Share {
+    held: u64,
+    /// The oldest first. Of two shares that hold the same, the one with the older entry is the greater.
+    entries: Reverse<VecDeque<((Binned, Item), u64)>>,
+}
+
+/// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most.
+/// `entries` come oldest first, each with what it frees, in the unit of `wanted`.
+pub fn evict(
+    catalogue: &Catalogue,
+    entries: impl IntoIterator<Item = ((Binned, Item), u64)>,
+    mut wanted: u64,
+) -> Vec<(Binned, Item)> {
+    let mut tenants: BTreeMap<Option<&str>, Share> = BTreeMap::new();
+    for ((binned, item), amount) in entries {
+        let volume = catalogue.volumes.get(&item.group);
+        let share: &mut Share = tenants
+            .entry(volume.map(|volume| volume.policy.terms.tenant.as_str()))
+            .or_default();
+        share.held += amount;
+        share.entries.0.push_back(((binned, item), amount));
+    }
+    let mut shares: BinaryHeap<Share> = tenants.into_values().collect();
+    let mut chosen: Vec<(Binned, Item)> = Vec::new();
+    while wanted > 0
+        && let Some(mut largest) = shares.pop()
+    {
+        if let Some((entry, amount)) = largest.entries.0.pop_front() {
+            chosen.push(entry);
+            wanted = wanted.saturating_sub(amount);
+            largest.held -= amount;
+            shares.push(largest);
+        }
+    }
+    chosen
 }
 
 /// How many bytes the bin has to give back on a disk.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX};
+use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict};
 use crate::commands::deletion::is_needed;
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
-use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand};
+use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
 
 fn add_snapshot(catalogue: &mut Catalogue, group: GroupId, name: &str) -> SnapshotId {
     let create: SnapshotCommand = SnapshotCommand::Create {
@@ -114,4 +114,47 @@ fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
             .collect();
         assert!(due.iter().eq(&catalogue.bin()[..count]), "{unix_s}: {due:?}");
     }
+}
+
+/// A bin with one volume for each of these tenants, deleted in this order.
+fn bin_of_tenants(tenants: &[&str]) -> Catalogue {
+    let mut catalogue: Catalogue = sample(3);
+    let first: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
+    let template: VolumeRecord = catalogue.volumes.get(&first).unwrap().clone();
+    for (deleted_unix_s, tenant) in (0..).zip(tenants) {
+        let mut volume: VolumeRecord = VolumeRecord {
+            group: GroupId(first.0 + deleted_unix_s),
+            hidden: true,
+            binned: Some(Binned {
+                deleted_unix_s,
+                until_unix_s: u64::MAX,
+            }),
+            ..template.clone()
+        };
+        volume.policy.terms.tenant = (*tenant).to_owned();
+        catalogue.volumes.insert(volume.group, volume);
+    }
+    catalogue
+}
+
+#[test]
+fn space_comes_from_the_tenant_that_holds_most() {
+    let catalogue: Catalogue = bin_of_tenants(&["shop", "ci", "ci", "ci", "shop"]);
+    let purged = |wanted: u64| -> Vec<u64> {
+        let chosen = evict(&catalogue, catalogue.bin().into_iter().zip([1, 32, 32, 32, 31]), wanted);
+        chosen.iter().map(|(binned, _)| binned.deleted_unix_s).collect()
+    };
+    assert_eq!(purged(0), [0_u64; 0]);
+    assert_eq!(purged(64), [1, 2]);
+    assert_eq!(purged(65), [1, 2, 0], "among equals the oldest goes");
+    assert_eq!(purged(u64::MAX), [1, 2, 0, 3, 4]);
+}
+
+#[test]
+fn places_come_from_the_tenant_that_holds_most() {
+    let catalogue: Catalogue = bin_of_tenants(&[vec!["shop"], vec!["ci"; VOLUMES_MAX]].concat());
+    assert_eq!(
+        Expiry::default().due(&catalogue, 0, Duration::ZERO),
+        [catalogue.bin()[1]]
+    );
 }

@@ -11,7 +11,7 @@ use cairn_api::control as api;
 use cairn_api::history::Point;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::bin::{Expiry, shortfall};
+use cairn_catalogue::bin::{Expiry, evict, shortfall};
 use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
 use cairn_core::event::{Command, CommandReply, SpaceStatus};
 use cairn_core::map::SnapshotSpace;
@@ -117,13 +117,8 @@ impl BinDriver {
         self.measured_at
             .insert(disk, (Instant::now(), !held.entries.is_empty()));
         thread.set_bin_bytes(held.reclaimable * BLOCK_BYTES, space);
-        let mut left: u64 = missing(&space, held.needed);
-        let oldest = held.entries.into_iter().take_while(|(_, blocks)| {
-            let is_needed: bool = left > 0;
-            left = left.saturating_sub(blocks * BLOCK_BYTES);
-            is_needed
-        });
-        Some(oldest.map(|(entry, _)| entry).collect())
+        let wanted_blocks: u64 = missing(&space, held.needed).div_ceil(BLOCK_BYTES);
+        Some(evict(view, held.entries, wanted_blocks))
     }
 }
 
