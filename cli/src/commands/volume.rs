@@ -277,16 +277,21 @@ pub(crate) async fn show(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume delete`.
 pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     let name = &args.name;
-    let of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
+    let mut of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
         Vec::new()
     } else {
         kept_for_backups(context, name).await
     };
+    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
+    let has_round: bool = of_backups.iter().any(|own| cairn_backup::copy::is_for_copy(own));
+    if has_round {
+        of_backups.clear();
+    }
     let request = control::DeleteVolumeRequest {
         now: args.now,
         name: name.clone(),
         force: args.force,
-        snapshots: args.snapshots,
+        snapshots: args.snapshots || has_round,
         keep_snapshots: args.keep_snapshots || !of_backups.is_empty(),
     };
     let deleted = context
@@ -342,7 +347,7 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
     Ok(())
 }
 
-/// A volume's snapshots, if all of them are only kept for its next backups: nobody has asked for those.
+/// A volume's snapshots, if all of them are only kept for its next backups or rounds: nobody has asked for those.
 async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
     let request = control::ListSnapshotsRequest {
         volume: volume.to_owned(),

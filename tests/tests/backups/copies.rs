@@ -206,6 +206,20 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
 }
 
 #[test]
+fn an_undeleted_standby_has_its_last_round() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let complete: u64 = east.load(10)?.stop();
+        east.round()?;
+        west.round()?;
+        west.cluster.json(&["volume", "delete", "wal", "--force"])?;
+        west.cluster.json(&["volume", "undelete", "wal"])?;
+        west.ok("release data wal --yes")?;
+        ensure!(west.last()? == complete);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_standby_that_fills_up_is_promoted_to_the_round_before() -> Result<()> {
     with_sites(
         &ClusterOptions {

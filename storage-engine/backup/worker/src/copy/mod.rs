@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-pub use cairn_backup_core::copy::{Journal, Member, Phase, Promotion, Replicator, Role, Round, Settings, VolumeState};
+pub use cairn_backup_core::copy::{
+    Journal, Member, Phase, Promotion, Replicator, Role, Round, Settings, VolumeState, is_for_copy,
+};
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
 use site::ClusterSite;
