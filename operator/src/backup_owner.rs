@@ -2,21 +2,38 @@
 //!
 //! The repository has it in the backup's name, `SCHEDULE-HASH-DATE-TIME`, where the hash covers cluster and namespace. A tenant chooses
 //! only the schedule's name, which may imitate the other parts. So a name is always read from its end.
+//!
+//! A namespace's name may go to another team. The time tells its owners apart: it is when the backup was due, which is never before the
+//! schedule was created. The API server dates both the schedule and the namespace, and no tenant can change either date.
 
-use cairn_backup::name_at;
+use anyhow::{Context as _, Result};
+use cairn_backup::{name_at, parse_instant};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, Client, ResourceExt as _};
 
 use crate::hash::hash;
 
-/// A namespace of one cluster.
+/// A namespace of one cluster, since it was last created.
 pub(crate) struct BackupOwner {
     hash: String,
+    created_unix_s: u64,
 }
 
 impl BackupOwner {
-    pub(crate) fn new(cluster: &str, namespace: &str) -> Self {
+    pub(crate) fn new(cluster: &str, namespace: &str, created_unix_s: u64) -> Self {
         Self {
             hash: hash(&format!("{cluster}/{namespace}")),
+            created_unix_s,
         }
+    }
+
+    /// The namespace that has this name now.
+    pub(crate) async fn read(client: &Client, cluster: &str, namespace: &str) -> Result<Self> {
+        let object: Namespace = Api::all(client.clone()).get(namespace).await?;
+        let created = object
+            .creation_timestamp()
+            .context("a namespace has no creation time")?;
+        Ok(Self::new(cluster, namespace, created.0.as_second().try_into()?))
     }
 
     /// The name of the backups that one of its schedules makes for this time.
@@ -26,9 +43,10 @@ impl BackupOwner {
 
     /// The schedule that has made a backup, or `None` if the backup is not this owner's.
     pub(crate) fn schedule_of<'a>(&self, backup: &'a str) -> Option<&'a str> {
-        let mut parts = backup.rsplitn(4, '-').skip(2);
-        parts.next().filter(|hash| *hash == self.hash)?;
-        parts.next()
+        let (before_time, _): (usize, &str) = backup.rmatch_indices('-').nth(1)?;
+        let (schedule, hash): (&str, &str) = backup[..before_time].rsplit_once('-')?;
+        let is_in_life = |due_unix_s: u64| due_unix_s >= self.created_unix_s;
+        (hash == self.hash && parse_instant(&backup[before_time + 1..]).is_ok_and(is_in_life)).then_some(schedule)
     }
 }
 
@@ -38,13 +56,20 @@ mod tests {
 
     #[test]
     fn a_name_has_the_released_form_and_one_owner() {
-        let [shop, ci]: [BackupOwner; 2] = ["shop", "ci"].map(|namespace| BackupOwner::new("here", namespace));
+        let [shop, ci]: [BackupOwner; 2] = ["shop", "ci"].map(|namespace| BackupOwner::new("here", namespace, 0));
         let name: String = shop.backup_name("every-night", 86_400);
         assert_eq!(name, format!("every-night-{}-19700102-000000", hash("here/shop")));
         assert_eq!(shop.schedule_of(&name), Some("every-night"));
         assert_eq!(ci.schedule_of(&name), None);
-        assert_eq!(BackupOwner::new("elsewhere", "shop").schedule_of(&name), None);
+        assert_eq!(BackupOwner::new("elsewhere", "shop", 0).schedule_of(&name), None);
         assert_eq!(shop.schedule_of(&ci.backup_name(&name, 0)), None);
         assert_eq!(shop.schedule_of("monday"), None);
+    }
+
+    #[test]
+    fn a_namespace_owns_no_backup_from_before_its_creation() {
+        let shop: BackupOwner = BackupOwner::new("here", "shop", 100);
+        let is_owned = |unix_s: u64| shop.schedule_of(&shop.backup_name("nightly", unix_s)).is_some();
+        assert_eq!([99, 100].map(is_owned), [false, true]);
     }
 }

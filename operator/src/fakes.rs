@@ -18,7 +18,7 @@ fn answer(objects: &[Value], path: &str) -> (StatusCode, String) {
         .skip_while(|part| !part.starts_with("v1"))
         .skip(1)
         .collect();
-    let namespace: Option<&str> = (parts[0] == "namespaces").then(|| parts[1]);
+    let namespace: Option<&str> = (parts[0] == "namespaces" && parts.len() > 2).then(|| parts[1]);
     parts.drain(..namespace.map_or(0, |_| 2));
     let mut found = objects.iter().filter(|object| {
         let kind: String = object["kind"].as_str().unwrap().to_lowercase();
@@ -40,6 +40,11 @@ fn answer(objects: &[Value], path: &str) -> (StatusCode, String) {
 
 fn metadata(namespace: &str, name: &str) -> Value {
     json!({"namespace": namespace, "name": name, "uid": format!("{namespace}.{name}")})
+}
+
+/// A namespace that was created at this time.
+pub(crate) fn namespace(name: &str, created: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "uid": name, "creationTimestamp": created}})
 }
 
 /// One of Cairn's namespaced resources.

@@ -95,6 +95,9 @@ pub struct UndeleteClaimsArgs {
     /// The volume to use for a PVC that was deleted more than once; may be repeated
     #[arg(long = "volume", value_name = "VOLUME")]
     pub volumes: Vec<String>,
+    /// Also undelete PVCs of an earlier namespace of this name, which may have been another team's
+    #[arg(long)]
+    pub adopt: bool,
     /// Show what would come back; changes nothing
     #[arg(long)]
     pub dry_run: bool,

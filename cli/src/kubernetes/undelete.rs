@@ -4,7 +4,7 @@
 //! would delete it once more.
 
 use cairn_backup::time_text;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::kubectl::{DRIVER, Kubectl};
 use super::plugin::pod::Pod;
@@ -40,11 +40,15 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
     let bin: BinView = pod.json(&["bin", "list", "--claims-in", namespace])?;
     let entries: Vec<BinEntryView> = choose(bin.entries, args, now_unix_s())?;
     entries.iter().try_for_each(|entry| check(&kubectl, entry))?;
+    let present: Value = kubectl.get(&["namespace", namespace])?;
+    if !args.adopt {
+        check_owner(&entries, &present)?;
+    }
     if args.dry_run {
         return Output(global.output).show(&BinView { entries, done: None });
     }
-    if kubectl.get(&["namespace", namespace])?.is_null() {
-        kubectl.run(&["create", "namespace", namespace])?;
+    if present.is_null() {
+        kubectl.send(&["create"], &namespace_object(&entries, namespace))?;
     }
     for entry in &entries {
         let [volume, claim]: [Value; 2] = objects(entry, namespace);
@@ -144,6 +148,42 @@ fn choose(mut entries: Vec<BinEntryView>, args: &UndeleteClaimsArgs, now: u64) -
     ))
 }
 
+fn last_deleted(entries: &[BinEntryView]) -> Option<&BinEntryView> {
+    entries.iter().max_by_key(|entry| entry.deleted_unix_s)
+}
+
+/// Refuses volumes of another namespace than the present one of that name, or if there is none, than the one that had it last.
+/// An earlier release has not noted the uid, and nothing can be said of its volumes.
+fn check_owner(entries: &[BinEntryView], present: &Value) -> Result<(), CliError> {
+    let uid_of = |entry: &BinEntryView| note(entry)["namespaceUid"].as_str().map(str::to_owned);
+    let owner: Option<String> = match present["metadata"]["uid"].as_str() {
+        Some(uid) => Some(uid.to_owned()),
+        None => last_deleted(entries).and_then(uid_of),
+    };
+    let foreign: Vec<&str> = entries
+        .iter()
+        .filter(|entry| uid_of(entry).is_some_and(|uid| Some(uid) != owner))
+        .map(claim_of)
+        .collect();
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Conflict,
+        format!(
+            "an earlier namespace of this name had the PVCs {}, so nothing is undeleted",
+            foreign.join(", ")
+        ),
+        "add --adopt if the namespace's present users may have that data, or name only the other PVCs",
+    ))
+}
+
+/// With the labels that it had last, such as those for Pod Security.
+fn namespace_object(entries: &[BinEntryView], name: &str) -> Value {
+    let labels: Option<&Value> = last_deleted(entries).map(|entry| &note(entry)["namespaceLabels"]);
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
+}
+
 fn check(kubectl: &Kubectl, entry: &BinEntryView) -> Result<(), CliError> {
     let (claim, volume): (&str, &str) = (claim_of(entry), &entry.volume);
     if !note(entry).is_object() {
@@ -172,4 +212,38 @@ fn objects(entry: &BinEntryView, namespace: &str) -> [Value; 2] {
         &entry.volume,
         entry.size_bytes,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(deleted_unix_s: u64, uid: Option<&str>) -> BinEntryView {
+        BinEntryView {
+            id: deleted_unix_s,
+            volume: format!("v{deleted_unix_s}"),
+            snapshot: None,
+            size_bytes: 4096,
+            deleted_unix_s,
+            until_unix_s: u64::MAX,
+            claim: Some(format!("shop/data-{deleted_unix_s}")),
+            claim_manifest: Some(json!({"namespaceUid": uid, "namespaceLabels": {"team": uid}})),
+        }
+    }
+
+    #[test]
+    fn volumes_of_an_earlier_namespace_are_refused() {
+        let present: Value = json!({"metadata": {"uid": "new"}});
+        assert!(check_owner(&[entry(1, None), entry(2, Some("new"))], &present).is_ok());
+        assert!(check_owner(&[entry(1, Some("old"))], &present).is_err());
+        assert!(check_owner(&[entry(1, Some("old"))], &Value::Null).is_ok());
+        let refusal: CliError = check_owner(&[entry(2, Some("new")), entry(1, Some("old"))], &Value::Null).unwrap_err();
+        assert!(refusal.what.contains("PVCs data-1,"), "{}", refusal.what);
+    }
+
+    #[test]
+    fn a_namespace_comes_back_with_its_last_labels() {
+        let object: Value = namespace_object(&[entry(2, Some("new")), entry(1, Some("old"))], "shop");
+        assert_eq!(object["metadata"], json!({"name": "shop", "labels": {"team": "new"}}));
+    }
 }

@@ -35,7 +35,7 @@ impl Plan {
         schedule: &BackupSchedule,
         calendar: Calendar,
         claims: Vec<Claim>,
-        cluster: &str,
+        owner: BackupOwner,
         now: Timestamp,
     ) -> Self {
         let made: Timestamp = schedule.creation_timestamp().map_or(now, |time| time.0);
@@ -51,7 +51,7 @@ impl Plan {
                 .max()
                 .unwrap_or(now),
             now,
-            owner: BackupOwner::new(cluster, &schedule.namespace().unwrap_or_default()),
+            owner,
             schedule: schedule.clone(),
             calendar,
             is_all_asleep: !claims.is_empty() && claims.iter().all(|claim| claim.is_asleep),
@@ -210,7 +210,7 @@ mod tests {
             &serde_json::from_value(schedule).unwrap(),
             Calendar::new("@daily", None).unwrap(),
             claims.into(),
-            cluster,
+            BackupOwner::new(cluster, "shop", 0),
             time(day * DAY_S + 60).0,
         )
     }
@@ -263,7 +263,7 @@ mod tests {
     fn a_schedule_that_is_named_like_its_backups_adds_none_to_them() {
         let (plan, mut all): (Plan, Vec<Listed>) = (plan("here", 4), backups("a", 4));
         for backup in &mut all {
-            backup.id.name = BackupOwner::new("here", "ci").backup_name(&plan.name(), backup.id.created_unix_s);
+            backup.id.name = BackupOwner::new("here", "ci", 0).backup_name(&plan.name(), backup.id.created_unix_s);
         }
         assert!(plan.own(&all).is_empty());
     }
@@ -298,7 +298,7 @@ mod tests {
             } = plan("here", 4);
             [claims[0].is_asleep, claims[1].is_asleep] = asleep;
             claims[1].since = now;
-            let after: Plan = Plan::new(&schedule, calendar, claims, "here", now);
+            let after: Plan = Plan::new(&schedule, calendar, claims, BackupOwner::new("here", "shop", 0), now);
             assert_eq!(
                 (after.lacking(&all).len(), after.is_all_asleep),
                 (lacking, lacking == 0)

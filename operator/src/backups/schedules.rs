@@ -12,6 +12,7 @@ use super::pod::{MANAGER, Pod, time};
 use super::targets::{Open, Targets};
 use super::worker::{Job, Worker};
 use super::{mirrors, round};
+use crate::backup_owner::BackupOwner;
 use crate::claims;
 use crate::conditions::{Finding, State, ready};
 use crate::context::write_status;
@@ -59,7 +60,9 @@ async fn follow(
         &schedule.spec.claims,
     )
     .await?;
-    let plan = Plan::new(schedule, calendar, selected, cluster.id(), now);
+    let namespace: BackupOwner =
+        BackupOwner::read(&pod.client, cluster.id(), &schedule.namespace().unwrap_or_default()).await?;
+    let plan = Plan::new(schedule, calendar, selected, namespace, now);
     let oldest = |verified: bool| {
         // Each has a verified backup of its present content.
         if plan.is_all_asleep {

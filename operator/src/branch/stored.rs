@@ -22,7 +22,7 @@ pub(super) struct Stored {
 
 /// Whoever can write a `Backup` can put any handle into it, so the backup's own name has to confirm the namespace.
 pub(super) async fn backup(client: &Client, cluster: &str, namespace: &str, name: &str) -> Result<Option<Stored>> {
-    let owner: BackupOwner = BackupOwner::new(cluster, namespace);
+    let owner: BackupOwner = BackupOwner::read(client, cluster, namespace).await?;
     let is_owned = |path: BackupPath| path.name.is_some_and(|name| owner.schedule_of(&name).is_some());
     let backup: Option<Backup> = binding::get(&Api::namespaced(client.clone(), namespace), name).await?;
     Ok(backup

@@ -43,13 +43,14 @@ fn is_refused<T>(result: Result<T>) -> bool {
 #[tokio::test]
 async fn a_backup_object_gives_only_backups_of_its_own_namespace() {
     let handle = |cluster: &str, namespace: &str, volume: &str| {
-        let name: String = BackupOwner::new(cluster, namespace).backup_name("nightly", 0);
+        let name: String = BackupOwner::new(cluster, namespace, 0).backup_name("nightly", 60);
         format!("vault/{volume}@{name}")
     };
     let restore = async |handle: &str| {
         let backup: Value = json!({"handle": handle, "sizeBytes": 4096, "damaged": false});
         let spec: Value = json!({"from": "ci", "backup": "b", "claimName": "new", "storageClassName": "cairn"});
-        plan(&spec, vec![resource("Backup", "ci", "b", &backup)]).await
+        let namespace: Value = fakes::namespace("ci", "1970-01-01T00:01:00Z");
+        plan(&spec, vec![namespace, resource("Backup", "ci", "b", &backup)]).await
     };
     let own: String = handle(CLUSTER, "ci", "deleted");
     assert_eq!(restore(&own).await.unwrap().volumes()[0].handle, own);
@@ -57,6 +58,7 @@ async fn a_backup_object_gives_only_backups_of_its_own_namespace() {
     for forged in [
         handle(CLUSTER, "shop", "orders"),
         handle("elsewhere", "ci", "builds"),
+        own.replace("-000100", "-000059"),
         "vault/orders@monday".to_owned(),
         "vault/orders".to_owned(),
         "orders@monday".to_owned(),

@@ -8,7 +8,7 @@ use cairn_api::labels::ORPHANED;
 use cairn_api::limits::CLAIM_BYTES_MAX;
 use cairn_client::Failure;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
@@ -19,7 +19,7 @@ use crate::health::Heard;
 use crate::pool::bytes;
 
 /// As `kubectl cairn undelete` reads it. What does not fit is left out, the least important first.
-fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace: &Namespace) -> Option<String> {
     let mut spec: PersistentVolumeSpec = PersistentVolumeSpec {
         capacity: None,
         claim_ref: None,
@@ -55,18 +55,23 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<
         "spec": spec, "fsType": source.fs_type, "attributes": source.volume_attributes.as_ref().map(own),
         "request": requested.filter(|size| bytes_of(size) <= capacity), "temporary": is_temporary.then_some(true),
         "labels": claim.labels(), "annotations": own(claim.annotations()),
+        "namespaceUid": namespace.uid(), "namespaceLabels": namespace.labels(),
     }))
     .ok()?;
     note.retain(|_, value| !value.is_null() && *value != json!({}));
-    ["", "annotations", "labels"].into_iter().find_map(|dropped| {
-        note.remove(dropped);
-        Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
-    })
+    ["", "annotations", "labels", "namespaceLabels"]
+        .into_iter()
+        .find_map(|dropped| {
+            note.remove(dropped);
+            Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
+        })
 }
 
 /// Failures are retried with the next pass. Engines of an earlier release have no bin.
 pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volume: &Volume) {
-    let wanted: Option<String> = claims.bound(volume).and_then(|(object, claim)| manifest(object, claim));
+    let wanted: Option<String> = claims
+        .bound(volume)
+        .and_then(|(object, claim)| manifest(object, claim, claims.namespace_of(claim)?));
     let since: Option<i64> = volume.labels.get(ORPHANED).and_then(|since| since.parse().ok());
     let is_due: bool = since
         .zip(context.args.orphans_to_bin_after)
@@ -105,5 +110,29 @@ pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volu
     };
     if let Err(failure) = result {
         tracing::debug!(volume = volume.name, %failure, "retrying");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+    use crate::fakes;
+
+    #[test]
+    fn a_note_has_the_namespaces_uid_even_if_its_labels_do_not_fit() {
+        let [mut claim, volume]: [Value; 2] = fakes::bound_claim("shop", "data", "orders");
+        claim["spec"]["resources"] = json!({"requests": {"storage": "1Gi"}});
+        let (claim, mut volume): (PersistentVolumeClaim, PersistentVolume) =
+            (from_value(claim).unwrap(), from_value(volume).unwrap());
+        volume.spec.as_mut().unwrap().capacity = Some([("storage".to_owned(), Quantity("1Gi".to_owned()))].into());
+        for (bytes, is_kept) in [(10, true), (CLAIM_BYTES_MAX, false)] {
+            let mut namespace: Namespace = from_value(fakes::namespace("shop", "2026-01-01T00:00:00Z")).unwrap();
+            namespace.labels_mut().insert("team".to_owned(), "x".repeat(bytes));
+            let note: Value = serde_json::from_str(&manifest(&volume, &claim, &namespace).unwrap()).unwrap();
+            assert_eq!(note["namespaceUid"], "shop");
+            assert_eq!(note["namespaceLabels"]["team"].is_string(), is_kept);
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
 use cairn_api::labels::DRIVER;
 use cairn_api::labels::{CLAIM, ORPHANED};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
@@ -27,10 +27,16 @@ pub(super) struct Claims {
     claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
     /// The volumes that any PersistentVolume names, also a retained one.
     handles: BTreeSet<String>,
+    /// By name.
+    namespaces: BTreeMap<String, Arc<Namespace>>,
 }
 
 impl Claims {
-    pub(super) fn new(volumes: Vec<Arc<PersistentVolume>>, claims: Vec<Arc<PersistentVolumeClaim>>) -> Self {
+    pub(super) fn new(
+        volumes: Vec<Arc<PersistentVolume>>,
+        claims: Vec<Arc<PersistentVolumeClaim>>,
+        namespaces: Vec<Arc<Namespace>>,
+    ) -> Self {
         let handles: BTreeSet<String> = volumes
             .iter()
             .filter_map(|volume| Some(volume.spec.as_ref()?.csi.as_ref()?.volume_handle.clone()))
@@ -44,6 +50,7 @@ impl Claims {
         Self {
             volumes: volumes.collect(),
             handles,
+            namespaces: namespaces.into_iter().map(|own| (own.name_any(), own)).collect(),
             claims: claims
                 .into_iter()
                 .filter_map(|claim| Some((claim.uid()?, claim)))
@@ -56,6 +63,11 @@ impl Claims {
         let object: &PersistentVolume = self.volumes.get(&volume.name)?;
         let uid: &String = object.spec.as_ref()?.claim_ref.as_ref()?.uid.as_ref()?;
         Some((object, self.claims.get(uid)?))
+    }
+
+    /// `None` until the watch has seen it.
+    pub(super) fn namespace_of(&self, claim: &PersistentVolumeClaim) -> Option<&Namespace> {
+        self.namespaces.get(claim.metadata.namespace.as_ref()?).map(Arc::as_ref)
     }
 
     /// NAMESPACE/NAME of the claim that has the volume, or had it last.
@@ -136,6 +148,7 @@ mod tests {
         let claims = Claims::new(
             object.into_iter().map(|it| Arc::new(from_value(it).unwrap())).collect(),
             claim.into_iter().map(|it| Arc::new(from_value(it).unwrap())).collect(),
+            Vec::new(),
         );
         volume.labels.extend(claims.changes(volume, now_s));
         volume.labels.retain(|_, value| !value.is_empty());

@@ -1,6 +1,6 @@
 //! Reconciles the engines' volumes with `Volume` resources, PersistentVolumes and PVCs.
 //!
-//! One watch of the engines and three of the API server cover all volumes, and only changes are written, so idle volumes cause no requests to the
+//! One watch of the engines and four of the API server cover all volumes, and only changes are written, so idle volumes cause no requests to the
 //! API server.
 //!
 //! | module | what it does |
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -56,6 +56,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let (mirrors, keep_mirrors) = follow::<Volume>(&context);
     let (volumes, keep_volumes) = follow::<PersistentVolume>(&context);
     let (claims, keep_claims) = follow::<PersistentVolumeClaim>(&context);
+    let (namespaces, keep_namespaces) = follow::<Namespace>(&context);
     let looks = async {
         // Before the first lists every volume would seem to be an orphan.
         let listed = tokio::try_join!(
@@ -67,13 +68,17 @@ pub(crate) async fn run(context: Arc<Context>) {
             return;
         }
         loop {
-            if let Err(error) = look(&context, &mirrors, || Claims::new(volumes.state(), claims.state())).await {
+            if let Err(error) = look(&context, &mirrors, || {
+                Claims::new(volumes.state(), claims.state(), namespaces.state())
+            })
+            .await
+            {
                 tracing::warn!(%error, "cannot reconcile volumes; retrying");
             }
             tokio::time::sleep(PAUSE).await;
         }
     };
-    tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims);
+    tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims, keep_namespaces);
 }
 
 /// All objects of a kind, and what has to be driven to keep them current.

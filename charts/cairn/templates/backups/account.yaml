@@ -27,7 +27,7 @@ rules:
     resources: [persistentvolumeclaims]
     verbs: [get, list]
   - apiGroups: [""]
-    resources: [persistentvolumes]
+    resources: [namespaces, persistentvolumes]
     verbs: [get]
   {{- if (.Values.copies).enabled }}
   - apiGroups: [cairn.storage]

@@ -55,6 +55,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims, persistentvolumes]
     verbs: [get]
+  # A namespace that is created again does not own its predecessor's deleted volumes and backups.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
   # A blank device may be another driver's volume.
   - apiGroups: [""]
     resources: [persistentvolumes]
