@@ -216,6 +216,14 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn repair_volume(&self, _: Request<RepairVolumeRequest>) -> Answer<RepairVolumeReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn offer_donor(&self, _: Request<OfferDonorRequest>) -> Answer<OfferDonorReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn get_remains(&self, _: Request<GetRemainsRequest>) -> Answer<GetRemainsReply> {
         Err(Status::unimplemented(""))
     }
@@ -377,6 +385,7 @@ impl Control for Service {
                     snapshot => format!("{}@{snapshot}", request.source_volume),
                 },
                 whole: false,
+                lost: false,
                 size_bytes: source.size_bytes,
                 filled_bytes: source.size_bytes / 4,
             });

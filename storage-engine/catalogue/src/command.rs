@@ -204,6 +204,13 @@ pub enum SnapshotCommand {
         /// The entry of the volume's log that made it, and the volume's size then in bytes; none if it was deleted.
         made: Option<(LogIndex, u64)>,
     },
+    /// Deletes a snapshot that a salvage has lost, even if clones need it, and marks those clones.
+    Lose {
+        /// The volume.
+        group: GroupId,
+        /// The id of the snapshot within its volume.
+        snapshot: SnapshotId,
+    },
     /// Begins to delete a snapshot.
     Delete {
         /// The volume.
@@ -378,6 +385,13 @@ pub enum PlacementCommand {
         replica: ReplicaId,
         /// Where the new one comes.
         place: (NodeId, DiskId),
+    },
+    /// Adds replicas to a volume that has fewer than its count, even while clones read from it.
+    Regrow {
+        /// The volume.
+        group: GroupId,
+        /// A node and a disk of it, for each replica that comes.
+        coming: Vec<(NodeId, DiskId)>,
     },
     /// Cancels a move at any step; if it adds a replica, the other additions, too.
     CancelMoves {

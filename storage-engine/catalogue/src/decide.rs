@@ -100,6 +100,7 @@ fn decide_on_snapshots(catalogue: &Catalogue, command: &SnapshotCommand) -> Deci
             created_unix_s,
         } => snapshots::create(catalogue, *group, name, *created_unix_s, SnapshotKind::Plain),
         SnapshotCommand::Report { group, snapshot, made } => snapshots::report(catalogue, *group, *snapshot, *made),
+        SnapshotCommand::Lose { group, snapshot } => Ok((Outcome::Done, salvage::lose(catalogue, *group, *snapshot))),
         SnapshotCommand::Delete { group, snapshot } => snapshots::delete(catalogue, *group, *snapshot),
         SnapshotCommand::CreateTogether {
             groups,
@@ -145,6 +146,7 @@ fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Dec
             going,
         } => replicas::set_count(catalogue, *group, (*from, *to), coming, going),
         PlacementCommand::Rebuild { group, replica, place } => moves::rebuild(catalogue, *group, *replica, *place),
+        PlacementCommand::Regrow { group, coming } => replicas::regrow(catalogue, *group, coming),
         PlacementCommand::CancelMoves { group, joining } => cancellation::of_moves(catalogue, *group, *joining),
         PlacementCommand::CancelPoolMove(group) => cancellation::of_pool_move(catalogue, *group),
         PlacementCommand::CancelReplacement { disk, stays_lost } => {

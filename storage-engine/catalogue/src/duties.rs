@@ -24,6 +24,8 @@ pub enum Duty {
     Join,
     /// Drop it, if it is there, and report that.
     Drop,
+    /// Fence it, and offer its blocks to the leader until [`crate::donors`] lets it be dropped.
+    Donate,
     /// Nothing can be done here: it was made once, and is gone.
     Missing,
 }
@@ -45,10 +47,7 @@ pub fn among<'a>(
     present: &BTreeSet<(GroupId, ReplicaId)>,
     volumes: impl Iterator<Item = &'a VolumeRecord>,
 ) -> Vec<(Duty, GroupId, ReplicaId)> {
-    // Until a salvage is complete, any of them may be needed in the survivor's place.
-    let is_withheld = |group: GroupId| view.group(group).is_some_and(|group| group.changes.is_salvaging());
-    let removed = view.removed_from(disk).filter(|(group, _)| !is_withheld(*group));
-    let removed = removed.map(|(group, member)| (Duty::Drop, group, member.replica));
+    let removed: Vec<(Duty, GroupId, ReplicaId)> = of_former(view, disk, present).collect();
     // Deleted while this disk was given up: nobody waited for it.
     let forgotten = present.iter().filter(|(group, _)| view.is_forgotten(*group));
     let forgotten = forgotten.map(|(group, replica)| (Duty::Drop, *group, *replica));
@@ -69,7 +68,31 @@ pub fn among<'a>(
             };
             Some((duty, volume.group, replica.id))
         });
-    removed.chain(forgotten).chain(coming).chain(members).collect()
+    // A disk holds one replica of a group, so a successor waits for the donor.
+    let donating: BTreeSet<GroupId> = removed
+        .iter()
+        .filter_map(|(duty, group, _)| (*duty == Duty::Donate).then_some(*group))
+        .collect();
+    let others = coming.chain(members).filter(|(_, group, _)| !donating.contains(group));
+    removed.into_iter().chain(forgotten).chain(others).collect()
+}
+
+/// The duties towards the disk's replicas that are no members any more.
+pub fn of_former<'a>(
+    view: &'a Catalogue,
+    disk: DiskId,
+    present: &'a BTreeSet<(GroupId, ReplicaId)>,
+) -> impl Iterator<Item = (Duty, GroupId, ReplicaId)> {
+    view.removed_from(disk).filter_map(|(group, member)| {
+        let living: Option<&VolumeRecord> = view.volumes.get(&group).filter(|volume| !volume.deleting);
+        let duty: Duty = match living {
+            // Until a salvage is complete, any of them may be needed in the survivor's place.
+            Some(volume) if volume.member_changes.is_salvaging() => return None,
+            Some(_) if present.contains(&(group, member.replica)) => Duty::Donate,
+            _ => Duty::Drop,
+        };
+        Some((duty, group, member.replica))
+    })
 }
 
 /// What a replica is to be made with, if the current catalogue has not heard that it was.

@@ -20,7 +20,7 @@
 //! | `quorum` | whether a group keeps its quorum without a given set of nodes |
 //! | [`salvage`], `remains`, [`generation`], `divergence` | how a volume or the meta group goes on after losing its quorum for good |
 //! | [`planner`], [`bin`] | what the meta leader does automatically: rebuilds, drains, rebalancing, purging |
-//! | [`steps`], [`duties`] | how a group's leader and each disk carry out the plan |
+//! | [`steps`], [`duties`], [`donors`] | how a group's leader and each disk carry out the plan; when a former replica is dropped |
 //!
 //! The last six rows decide which commands are proposed, not what a command does. They may be given the time as an argument, and their
 //! behaviour may change between versions. The exceptions are `remains`, `generation` and `divergence`, which commands use.
@@ -36,6 +36,7 @@ pub mod commands;
 pub mod cut;
 mod decide;
 mod divergence;
+pub mod donors;
 pub mod duties;
 mod former;
 pub mod generation;

@@ -61,6 +61,8 @@ pub struct ReplicaReport {
     pub is_slowing_writes: bool,
     /// What it still lacks of the state that it is receiving.
     pub state_left_bytes: Option<u64>,
+    /// Whether it lists blocks that no replica could supply.
+    pub has_lost_blocks: bool,
 }
 
 impl ReplicaReport {
@@ -141,6 +143,7 @@ impl ReplicaReport {
                 })
                 .collect(),
             is_slowing_writes: status.is_slowing_writes,
+            has_lost_blocks: !status.lost.is_empty(),
             state_left_bytes: status
                 .catch_up
                 .map(|own| own.blocks.saturating_sub(own.staged_blocks) * BLOCK_BYTES),
@@ -171,6 +174,8 @@ pub struct Observation {
     pub outdated: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::PlacementCommand`].
     pub without_placement: BTreeSet<NodeId>,
+    /// Nodes that do not know [`crate::PlacementCommand::Regrow`].
+    pub without_regrowth: BTreeSet<NodeId>,
     /// The replicas that were found.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }

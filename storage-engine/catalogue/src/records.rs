@@ -361,6 +361,8 @@ pub struct CloneOrigin {
     pub whole: Vec<ReplicaId>,
     /// All had: the snapshot is not needed any more, whoever takes a replica's place.
     pub is_released: bool,
+    /// A salvage has lost the snapshot, or one that the source reads from in turn.
+    pub is_lost: bool,
 }
 
 impl CloneOrigin {
@@ -376,6 +378,11 @@ impl CloneOrigin {
     /// Whether it is known to be whole.
     pub const fn is_whole(&self) -> bool {
         self.is_released || !self.whole.is_empty()
+    }
+
+    /// Whether the clone still needs a snapshot that is lost. Only a fenced replica of its source can flatten it then.
+    pub const fn lacks_base(&self) -> bool {
+        self.is_lost && !self.is_whole()
     }
 }
 

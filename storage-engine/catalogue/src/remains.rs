@@ -48,6 +48,8 @@ impl Remains {
             snapshots: snapshots
                 .iter()
                 .filter(|one| Point::of(one.id).is_none())
+                // A salvage rolls an unfinished state transfer back, with the snapshots that it has brought.
+                .filter(|one| status.catch_up.is_none() || one.at <= status.applied)
                 .map(|one| (one.id, one.at, one.size_blocks))
                 .collect(),
         }

@@ -19,7 +19,8 @@ use cairn_core::event::{GroupStatus, Member, Salvage};
 use crate::catalogue::Catalogue;
 use crate::change::{Change, carry_out};
 use crate::commands::deletion::clones_of;
-use crate::commands::salvage::{found_snapshot, lost_snapshots};
+pub use crate::commands::salvage::lost_snapshots;
+use crate::commands::salvage::{found_snapshot, readers};
 use crate::commands::{cancellation, corrections};
 use crate::generation;
 use crate::member_changes::MemberChanges;
@@ -29,7 +30,8 @@ use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, Volume
 use crate::remains::Remains;
 use crate::sharing::Sharing;
 
-/// The replica that a volume is to go on from: the most recent one that is left, or the one on `from`. `found` is of all volumes.
+/// The replica that a volume is to go on from: the most recent one that is left, or the one on `from`. `found` includes the replicas
+/// of its [`sources`].
 ///
 /// # Errors
 /// Why the volume is not to be salvaged, for people.
@@ -59,6 +61,19 @@ pub fn choose<'a>(
         .filter(|one| from.is_none_or(|node| one.member.node == node));
     let (usable, apart): (Vec<&Remains>, Vec<&Remains>) =
         asked.partition(|one| stays_with_clones(catalogue, volume, one));
+    let (usable, baseless): (Vec<&Remains>, Vec<&Remains>) =
+        usable.into_iter().partition(|one| can_read_base(catalogue, found, one));
+    if let Some(origin) = volume
+        .origin
+        .as_ref()
+        .filter(|_| usable.is_empty() && !baseless.is_empty())
+    {
+        return Err(format!(
+            "volume '{name}' cannot be salvaged: it is a clone that still reads from '{}', and no disk that responds has both. Start \
+             another of its nodes, or delete it",
+            origin.name
+        ));
+    }
     usable
         .into_iter()
         .max_by_key(|one| (one.recency(), one.is_voter()))
@@ -91,9 +106,36 @@ fn stays_with_clones(catalogue: &Catalogue, volume: &VolumeRecord, replica: &Rem
         .origin
         .as_ref()
         .filter(|origin| replica.has_base && !origin.base().is_backup());
-    let mut clones = clones_of(catalogue, volume.group).filter(|(_, origin)| !origin.is_whole());
+    let mut clones = clones_of(catalogue, volume.group).filter(|(_, origin)| !origin.is_whole() && !origin.is_lost);
     source.is_none_or(|origin| catalogue.volumes.get(&origin.group).is_some_and(is_here))
         && clones.all(|(clone, _)| is_here(clone))
+}
+
+/// The volumes that a replica of this one may still read from: its source, that one's source, and so on.
+pub fn sources<'a>(catalogue: &'a Catalogue, volume: &'a VolumeRecord) -> impl Iterator<Item = &'a VolumeRecord> {
+    let source = |clone: &&VolumeRecord| {
+        let origin: &CloneOrigin = clone.origin.as_ref().filter(|origin| !origin.is_released)?;
+        catalogue.volumes.get(&origin.group)
+    };
+    std::iter::successors(Some(volume), source).skip(1)
+}
+
+/// Whether the replica's disk has every snapshot that the replica reads through. A fenced replica does not count: it will be dropped.
+fn can_read_base(catalogue: &Catalogue, found: &[Remains], replica: &Remains) -> bool {
+    let Some(base) = replica.spec.base.filter(|base| replica.has_base && !base.is_backup()) else {
+        return true;
+    };
+    let members: Vec<Member> = catalogue
+        .volumes
+        .get(&base.group)
+        .map(VolumeRecord::members)
+        .unwrap_or_default();
+    found.iter().any(|source| {
+        members.contains(&source.member)
+            && source.member.disk == replica.member.disk
+            && source.snapshots.iter().any(|(id, ..)| *id == base.snapshot)
+            && can_read_base(catalogue, found, source)
+    })
 }
 
 fn nodes_of(catalogue: &Catalogue, members: &[Member]) -> String {
@@ -115,7 +157,7 @@ pub fn consequences(
             "Writes that the replica on {node} did not receive are lost, even if they were acknowledged. How many there are cannot be known."
         ),
         format!(
-            "The other replicas ({}) are fenced, and deleted if their nodes return.",
+            "The other replicas ({}) are fenced. If their nodes return, they supply blocks that are corrupt on {node}, and are then deleted.",
             nodes_of(catalogue, &others)
         ),
         "The volume's present clients are fenced. Restart them.".to_owned(),
@@ -143,9 +185,27 @@ pub fn consequences(
             catalogue.node_name(one.member.node)
         )
     }));
+    told.extend(snapshot_losses(catalogue, survivor));
+    told
+}
+
+/// The snapshots that the survivor lacks, and the clones that need them, in sentences.
+pub fn snapshot_losses(catalogue: &Catalogue, survivor: &Remains) -> Vec<String> {
+    let node: String = catalogue.node_name(survivor.member.node);
     let present: Vec<SnapshotId> = survivor.snapshots.iter().map(|(id, ..)| *id).collect();
-    let lost = lost_snapshots(catalogue, volume.group, &present).filter(|snapshot| !snapshot.hidden);
-    told.extend(lost.map(|snapshot| format!("Snapshot '{}' is not on {node}, and is lost.", snapshot.name)));
+    let mut told: Vec<String> = Vec::new();
+    for snapshot in lost_snapshots(catalogue, survivor.spec.group, &present) {
+        if !snapshot.hidden || snapshot.binned.is_some() {
+            told.push(format!("Snapshot '{}' is not on {node}, and is lost.", snapshot.name));
+        }
+        let clones = readers(catalogue, snapshot.group, snapshot.id).into_iter();
+        told.extend(clones.filter(|clone| !clone.hidden).map(|clone| {
+            format!(
+                "Volume '{}' is a clone that still reads from a snapshot that is not on {node}, and is lost with it.",
+                clone.name
+            )
+        }));
+    }
     told
 }
 
@@ -309,6 +369,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
             backup: String::new(),
             whole: Vec::new(),
             is_released: false,
+            is_lost: false,
         }),
         hidden: false,
         binned: None,

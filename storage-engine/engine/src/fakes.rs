@@ -12,7 +12,7 @@ use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, Replic
 use cairn_client::sysfs::Places;
 use cairn_core::event::{
     Command, CommandError, CommandReply, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, RecoverySummary,
-    Report, Role, ScrubStatus,
+    RepairStep, Report, Role, ScrubStatus,
 };
 use cairn_core::membership::Membership;
 use cairn_reactor::{LinkTls, Opening};
@@ -191,6 +191,8 @@ impl State {
             Command::ChangeMembers { group, change } => self.change_members(id, group, change),
             Command::SwapMember { group, promote, remove } => self.swap_member(id, group, promote, remove),
             Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
+            Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
+            Command::Repair(..) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);

@@ -54,7 +54,7 @@ const CATALOGUE_ROWS: Rows = &[
     &["layout", "quorum"],
     &["commands", "cut", "placement"],
     &["decide"],
-    &["planner", "salvage", "samples"],
+    &["donors", "planner", "salvage", "samples"],
     &["lib"],
 ];
 

@@ -52,7 +52,7 @@ pub struct NodeInfo {
     /// Of the catalogue that it knows: 1 with names of nodes that have dots, and nodes without disks; 2 with volumes whose number of replicas
     /// changes, and that are deleted while their snapshots stay; 3 with disks that are given up because they are gone; 4 with drains,
     /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts;
-    /// 10 with limits on rebuilds.
+    /// 10 with limits on rebuilds, and with salvages that clones do not hold up.
     #[prost(uint32, tag = "71")]
     pub rules: u32,
     /// by its configuration
@@ -288,6 +288,9 @@ pub struct Scrub {
     pub last_ended_s_ago: u64,
     #[prost(uint64, optional, tag = "9")]
     pub next_in_s: ::core::option::Option<u64>,
+    /// whose replicas on this disk have lost blocks now
+    #[prost(string, repeated, tag = "10")]
+    pub lost_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -552,6 +555,9 @@ pub struct VolumeOrigin {
     /// source_backup, if it is restored; then the name is that of the backup
     #[prost(string, tag = "5")]
     pub backup: ::prost::alloc::string::String,
+    /// a salvage of the source has lost the snapshot that this clone still needs
+    #[prost(bool, tag = "6")]
+    pub lost: bool,
 }
 /// One step of a restore. Blocks have 4 KiB, chunks 64 blocks. What is set is done in this order.
 #[derive(serde::Serialize)]
@@ -720,6 +726,82 @@ pub struct ReplicaStatus {
     /// on the leader: it delays writes so that a rebuild converges
     #[prost(bool, tag = "125")]
     pub slowing_writes: bool,
+    /// absent if it has none
+    #[prost(message, optional, tag = "126")]
+    pub lost: ::core::option::Option<LostBlocks>,
+}
+/// Blocks that are corrupt, and that no replica could supply. Reads of them fail until they are repaired, overwritten or trimmed.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LostBlocks {
+    /// by offset. They overlap where several versions of a block are lost
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<LostRange>,
+    /// in the volume and its snapshots together, also of ranges that are left out of a list of volumes
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// of those, in the volume's present content
+    #[prost(uint64, tag = "3")]
+    pub volume_bytes: u64,
+    /// more are lost than `bytes`: the disk cannot list all of them
+    #[prost(bool, tag = "4")]
+    pub truncated: bool,
+    /// in Volume: the names of the snapshots that have any of the ranges, by Snapshot.index
+    #[prost(map = "uint64, string", tag = "5")]
+    pub snapshots: ::std::collections::HashMap<u64, ::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostRange {
+    #[prost(uint64, tag = "1")]
+    pub offset_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub length_bytes: u64,
+    #[prost(bool, tag = "3")]
+    pub in_volume: bool,
+    /// The snapshots and recovery points from the first index to the second have it. Both are 0 if none has.
+    #[prost(uint64, tag = "4")]
+    pub oldest_index: u64,
+    #[prost(uint64, tag = "5")]
+    pub newest_index: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// as clients would read them; at most 256 blocks together
+    #[prost(message, repeated, tag = "2")]
+    pub pieces: ::prost::alloc::vec::Vec<RestoredPiece>,
+    /// between engines: only for this replica
+    #[prost(uint64, tag = "3")]
+    pub replica_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairVolumeReply {
+    /// on the leader. They leave Volume.lost when they are durable
+    #[prost(uint64, tag = "1")]
+    pub repaired_blocks: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OfferDonorRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    /// of the former replica
+    #[prost(string, tag = "2")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// it is due to be dropped, so the leader is to read all of its own replica
+    #[prost(bool, tag = "3")]
+    pub verify: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OfferDonorReply {
+    /// the leader has, and has asked this donor for every block that is still lost
+    #[prost(bool, tag = "1")]
+    pub verified: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -859,6 +941,9 @@ pub struct Volume {
     /// so that one of those converges
     #[prost(bool, tag = "104")]
     pub writes_slowed: bool,
+    /// as its leader lists them; absent if there are none, or no leader answers
+    #[prost(message, optional, tag = "105")]
+    pub lost: ::core::option::Option<LostBlocks>,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -1634,6 +1719,12 @@ pub struct ReportWholeRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportWholeReply {}
 #[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaIds {
+    #[prost(uint64, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetHealthRequest {
     /// if there is no meta leader, the engine that is asked tells what it knows
@@ -1674,6 +1765,9 @@ pub struct Health {
     /// absent from earlier releases
     #[prost(message, optional, tag = "11")]
     pub rebuilds: ::core::option::Option<RebuildSettings>,
+    /// former replicas whose disks a rebuild needs; absent from earlier releases
+    #[prost(message, optional, tag = "12")]
+    pub obstacles: ::core::option::Option<ReplicaIds>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2124,6 +2218,9 @@ pub struct DiskActivity {
     /// by how much its block map cache is too small for its data
     #[prost(uint64, tag = "8")]
     pub map_shortfall_bytes: u64,
+    /// Volume.lost has them. Earlier releases tell only lost_s_ago
+    #[prost(bool, tag = "9")]
+    pub lists_lost_blocks: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4701,6 +4798,56 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ScrubDisk"));
             self.inner.unary(req, path, codec).await
         }
+        /// Offers a volume's replicas data for their lost blocks. Each takes what matches the checksums that it has stored.
+        pub async fn repair_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepairVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairVolumeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/RepairVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "RepairVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
+        pub async fn offer_donor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OfferDonorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OfferDonorReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/OfferDonor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "OfferDonor"));
+            self.inner.unary(req, path, codec).await
+        }
         /// A token with which somebody gets a certificate, once. The engine needs the authority's key.
         pub async fn create_join_token(
             &mut self,
@@ -5528,6 +5675,19 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::ScrubDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::Scrub>, tonic::Status>;
+        /// Offers a volume's replicas data for their lost blocks. Each takes what matches the checksums that it has stored.
+        async fn repair_volume(
+            &self,
+            request: tonic::Request<super::RepairVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairVolumeReply>,
+            tonic::Status,
+        >;
+        /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
+        async fn offer_donor(
+            &self,
+            request: tonic::Request<super::OfferDonorRequest>,
+        ) -> std::result::Result<tonic::Response<super::OfferDonorReply>, tonic::Status>;
         /// A token with which somebody gets a certificate, once. The engine needs the authority's key.
         async fn create_join_token(
             &self,
@@ -8897,6 +9057,96 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScrubDiskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/RepairVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct RepairVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RepairVolumeRequest>
+                    for RepairVolumeSvc<T> {
+                        type Response = super::RepairVolumeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RepairVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::repair_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RepairVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/OfferDonor" => {
+                    #[allow(non_camel_case_types)]
+                    struct OfferDonorSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::OfferDonorRequest>
+                    for OfferDonorSvc<T> {
+                        type Response = super::OfferDonorReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OfferDonorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::offer_donor(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OfferDonorSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

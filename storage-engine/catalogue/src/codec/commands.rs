@@ -147,6 +147,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
         },
         Kind::CreateSnapshot(create) => Command::Snapshot(create.into()),
         Kind::ReportSnapshot(report) => Command::Snapshot(report.into()),
+        Kind::LoseSnapshot(lost) => Command::Snapshot(snapshots::loss_from_wire(lost)),
         Kind::DeleteSnapshot(delete) => Command::Snapshot(delete.into()),
         Kind::CreateTogether(create) => Command::Snapshot(create.into()),
         Kind::CompleteTogether(complete) => Command::Snapshot(complete.into()),

@@ -35,6 +35,7 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             replica: replica.get(),
             place: Some(place_to_wire(place)),
         }),
+        PlacementCommand::Regrow { group, coming } => Kind::Regrow(set_to_wire(group, coming, Vec::new())),
         PlacementCommand::CancelMoves { group, joining } => Kind::CancelMoves(wire::CancelMove {
             group: group.get(),
             replica: joining.get(),
@@ -83,6 +84,10 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
             group: GroupId(moved.group),
             replica: ReplicaId(moved.replica),
             place: place_from_wire(&moved.place.ok_or(CodecError::Field("place"))?)?,
+        },
+        Kind::Regrow(change) => PlacementCommand::Regrow {
+            group: GroupId(change.group),
+            coming: collect(change.coming, |place| place_from_wire(&place))?,
         },
         Kind::CancelMoves(cancel) => PlacementCommand::CancelMoves {
             group: GroupId(cancel.group),

@@ -27,6 +27,7 @@ fn origin_to_wire(origin: CloneOrigin) -> wire::Origin {
         backup: origin.backup,
         whole: origin.whole.into_iter().map(ReplicaId::get).collect(),
         released: origin.is_released,
+        lost: origin.is_lost,
     }
 }
 
@@ -39,6 +40,7 @@ fn origin_from_wire(origin: wire::Origin) -> CloneOrigin {
         backup: origin.backup,
         whole: origin.whole.into_iter().map(ReplicaId).collect(),
         is_released: origin.released,
+        is_lost: origin.lost,
     }
 }
 

@@ -30,6 +30,10 @@ pub(super) fn command_to_wire(command: SnapshotCommand) -> wire::command::Kind {
                 size_bytes,
             })
         }
+        SnapshotCommand::Lose { group, snapshot } => Kind::LoseSnapshot(wire::DeleteSnapshot {
+            group: group.get(),
+            snapshot: snapshot.get(),
+        }),
         SnapshotCommand::Delete { group, snapshot } => Kind::DeleteSnapshot(wire::DeleteSnapshot {
             group: group.get(),
             snapshot: snapshot.get(),
@@ -117,6 +121,13 @@ impl From<wire::ReportSnapshot> for SnapshotCommand {
             snapshot: SnapshotId(report.snapshot),
             made: (!report.deleted).then_some((LogIndex(report.index), report.size_bytes)),
         }
+    }
+}
+
+pub(super) const fn loss_from_wire(lost: wire::DeleteSnapshot) -> SnapshotCommand {
+    SnapshotCommand::Lose {
+        group: GroupId(lost.group),
+        snapshot: SnapshotId(lost.snapshot),
     }
 }
 

@@ -9,7 +9,8 @@
 //! affects either is rejected. A volume that is restored from a backup reads from no other volume, so this does not pin it.
 //!
 //! A rebuild is the exception. A lost replica of the source serves no clone, so it is rebuilt anywhere. A lost replica of the clone is
-//! then rebuilt on the disk that has the source's new one.
+//! then rebuilt on the disk that has the source's new one. A salvaged source also gets its missing replicas at once, and a clone whose
+//! snapshot the salvage has lost pins nothing.
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::ByteSize;
@@ -60,7 +61,15 @@ fn source_volume<'a>(catalogue: &'a Catalogue, source: &Source) -> Result<&'a Vo
     let volume = catalogue.volumes.get(&source.group);
     // Of a deleted volume snapshots may be there still.
     let volume = volume.filter(|volume| !volume.deleting && (!volume.hidden || source.snapshot.is_some()));
-    volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {} to clone", source.group)))
+    let volume: &VolumeRecord =
+        volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {} to clone", source.group)))?;
+    if volume.origin.as_ref().is_some_and(CloneOrigin::lacks_base) {
+        return Err(Refusal::Precondition(format!(
+            "volume '{}' is a clone of a snapshot that a salvage has lost, and cannot be cloned",
+            volume.name
+        )));
+    }
+    Ok(volume)
 }
 
 /// What a new clone stands on, and the snapshot that has to be made for it.
@@ -92,8 +101,7 @@ pub(crate) fn begin(
         let reason = format!("volume '{name}' is {is}, and a clone shares its blocks: it {must}");
         return Err(Refusal::Precondition(reason));
     }
-    let depth = depth(catalogue, volume) + 1;
-    if depth > BASES_MAX {
+    if depth(catalogue, volume) >= BASES_MAX {
         return Err(Refusal::Precondition(format!(
             "volume '{name}' is a clone of a clone, {BASES_MAX} deep, none of which is flattened yet: retry when one is"
         )));
@@ -138,6 +146,7 @@ pub(crate) fn begin(
         backup: String::new(),
         whole: Vec::new(),
         is_released: false,
+        is_lost: false,
     };
     Ok((origin, made))
 }
@@ -152,6 +161,7 @@ fn of_backup((name, backup): (String, String), size_bytes: u64) -> CloneOrigin {
         backup,
         whole: Vec::new(),
         is_released: false,
+        is_lost: false,
     }
 }
 
@@ -205,7 +215,7 @@ pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Re
             origin.name
         )));
     }
-    let clone = deletion::clones_of(catalogue, volume.group).find(|(_, origin)| !origin.is_whole());
+    let clone = deletion::clones_of(catalogue, volume.group).find(|(_, origin)| !origin.is_whole() && !origin.is_lost);
     if let Some((clone, _)) = clone {
         let hidden = if volume.hidden { " (deleted)" } else { "" };
         return Err(Refusal::Precondition(format!(

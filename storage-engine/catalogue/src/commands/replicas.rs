@@ -16,7 +16,20 @@ use crate::records::{VolumePhase, VolumeRecord};
 
 /// Decides on [`crate::Command::SetReplicas`].
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)], going: &[ReplicaId]) -> Decision {
-    change(catalogue, group, (coming, going), None)
+    change(catalogue, group, (coming, going), None, clones::refuse_to_move)
+}
+
+/// Decides on [`crate::PlacementCommand::Regrow`]. New replicas take nothing away from the clones that read from the present ones.
+pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)]) -> Decision {
+    change(catalogue, group, (coming, &[]), None, |catalogue, volume| {
+        if volume.replicas.len() + coming.len() > volume.replicas_wanted() {
+            return Err(invalid("coming", coming.len(), "a volume regrows only to its count"));
+        }
+        match volume.reads_from() {
+            Some(_) => clones::refuse_to_move(catalogue, volume),
+            None => Ok(()),
+        }
+    })
 }
 
 /// `between` is an even number of members that the volume may pass through.
@@ -25,6 +38,7 @@ fn change(
     group: GroupId,
     (coming, going): (&[(NodeId, DiskId)], &[ReplicaId]),
     between: Option<usize>,
+    check: impl Fn(&Catalogue, &VolumeRecord) -> Result<(), Refusal>,
 ) -> Decision {
     let volume = living(catalogue, group)?;
     let name = &volume.name;
@@ -43,7 +57,7 @@ fn change(
             "replicas cannot be added and removed at the same time",
         ));
     }
-    clones::refuse_to_move(catalogue, volume)?;
+    check(catalogue, volume)?;
     let members = volume.members();
     if let Some(stranger) = going
         .iter()
@@ -98,7 +112,7 @@ pub(crate) fn set_count(
     } else {
         // A replica that is rebuilt on its own disk goes before its successor comes.
         let between: Option<usize> = (to > 1 && going.len() == 1).then_some(to as usize - 1);
-        change(catalogue, group, (coming, going), between)?.1
+        change(catalogue, group, (coming, going), between, clones::refuse_to_move)?.1
     };
     for change in &mut changes {
         if let Change::Volume(volume) = change {

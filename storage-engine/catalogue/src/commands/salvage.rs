@@ -87,7 +87,10 @@ pub(crate) fn complete(
     }
     volume.member_changes.revision = revision;
     let mut changes: Vec<Change> = deletion::with_fewer_replicas(catalogue, volume);
-    let lost = lost_snapshots(catalogue, group, snapshots).cloned();
+    // One that a clone needs is left to `lose`, which earlier releases do not know.
+    let lost = lost_snapshots(catalogue, group, snapshots)
+        .filter(|snapshot| !deletion::is_needed(catalogue, group, snapshot.id))
+        .cloned();
     changes.extend(lost.map(|snapshot| {
         Change::Snapshot(SnapshotRecord {
             phase: SnapshotPhase::Deleting,
@@ -111,16 +114,47 @@ pub(crate) fn complete(
     Ok((Outcome::Done, changes))
 }
 
-/// The snapshots of a volume that go because its survivor has only these. One that a clone reads from stays for that clone's sake.
-pub(crate) fn lost_snapshots<'a>(
+/// Decides on [`crate::SnapshotCommand::Lose`].
+pub(crate) fn lose(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<Change> {
+    let Some(known) = catalogue.snapshots.get(&(group, id)) else {
+        return Vec::new();
+    };
+    let mut changes: Vec<Change> = vec![Change::Snapshot(SnapshotRecord {
+        phase: SnapshotPhase::Deleting,
+        binned: None,
+        ..known.clone()
+    })];
+    for mut clone in readers(catalogue, group, id).into_iter().cloned() {
+        if let Some(origin) = &mut clone.origin {
+            origin.is_lost = true;
+        }
+        changes.push(Change::Volume(clone));
+    }
+    deletion::with_released(catalogue, changes)
+}
+
+/// The ready snapshots of a volume that are not among those of its survivor.
+pub fn lost_snapshots<'a>(
     catalogue: &'a Catalogue,
     group: GroupId,
     present: &'a [SnapshotId],
 ) -> impl Iterator<Item = &'a SnapshotRecord> {
-    catalogue.snapshots_of(group).filter(move |snapshot| {
-        let is_missing: bool = snapshot.phase == SnapshotPhase::Ready && !present.contains(&snapshot.id);
-        is_missing && !deletion::is_needed(catalogue, group, snapshot.id)
-    })
+    catalogue
+        .snapshots_of(group)
+        .filter(move |snapshot| snapshot.phase == SnapshotPhase::Ready && !present.contains(&snapshot.id))
+}
+
+/// The unflattened clones that read from a snapshot, directly or through each other.
+pub(crate) fn readers(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<&VolumeRecord> {
+    let unflattened = |source: GroupId| deletion::clones_of(catalogue, source).filter(|(_, origin)| !origin.is_whole());
+    let direct = unflattened(group).filter(|(_, origin)| origin.snapshot == id);
+    let mut all: Vec<&VolumeRecord> = direct.map(|(clone, _)| clone).collect();
+    let mut done: usize = 0;
+    while let Some(source) = all.get(done).map(|clone| clone.group) {
+        all.extend(unflattened(source).map(|(clone, _)| clone));
+        done += 1;
+    }
+    all
 }
 
 /// A record for a snapshot that is only known from a disk.

@@ -78,15 +78,56 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
     } else {
         return Ok(None);
     };
-    let command = Command::from(PlacementCommand::SetCount {
+    command(targets, group, count, coming, going).map(Some)
+}
+
+/// Whether the group has too few members, and the next ones could be added.
+pub(super) fn can_grow(targets: &Targets<'_>, group: &Group<'_>) -> bool {
+    let members: usize = group.members.len();
+    unmet(group)
+        .filter(|count| *count as usize > members)
+        .is_some_and(|count| {
+            let places = targets.places(group, next_step(members));
+            places.is_ok_and(|larger| {
+                let coming = larger.members[members..]
+                    .iter()
+                    .map(|member| (member.node, member.disk));
+                command(targets, group, count, coming.collect(), Vec::new()).is_ok()
+            })
+        })
+}
+
+/// The command for a step, if the catalogue takes it. A salvaged volume does not wait for its clones, which may never be flattened.
+fn command(
+    targets: &Targets<'_>,
+    group: &Group<'_>,
+    count: u32,
+    coming: Vec<(NodeId, DiskId)>,
+    going: Vec<ReplicaId>,
+) -> Result<Command, String> {
+    let taken = |command: Command| match decide(targets.catalogue, &command) {
+        Ok(_) => Ok(command),
+        Err(refusal) => Err(refusal.to_string()),
+    };
+    let may_regrow: bool =
+        going.is_empty() && group.changes.generation() > 0 && targets.seen.without_regrowth.is_empty();
+    let usual: PlacementCommand = PlacementCommand::SetCount {
         group: group.id,
         from: Some(count),
         to: count,
-        coming,
+        coming: coming.clone(),
         going,
-    });
-    decide(targets.catalogue, &command).map_err(|refusal| refusal.to_string())?;
-    Ok(Some(command))
+    };
+    match taken(usual.into()) {
+        Err(_) if may_regrow => taken(
+            PlacementCommand::Regrow {
+                group: group.id,
+                coming,
+            }
+            .into(),
+        ),
+        verdict => verdict,
+    }
 }
 
 /// Removes a member whose disk serves but has lost the replica, so that a new one can be made there: a disk holds one replica of a group.

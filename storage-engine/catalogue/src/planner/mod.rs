@@ -7,6 +7,7 @@
 //! | `targets` | where a replica can move, and how many moves run concurrently |
 //! | `needs` | which replicas must move, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
+//! | `obstacles` | which former replicas must make way for a rebuild |
 //! | `cancel`, `optional` | which moves are cancelled |
 //! | `filling` | which replicas leave a disk that is filling up |
 //! | `follow` | when a replica moves to the node that uses its volume |
@@ -31,6 +32,7 @@ mod laggards;
 mod losses;
 mod meta;
 mod needs;
+mod obstacles;
 mod optional;
 mod permits;
 mod room;
@@ -48,7 +50,7 @@ pub use self::explain::{Explanation, WhatIf, what_if, what_if_drained};
 pub use self::permits::Permit;
 use self::targets::Targets;
 use crate::catalogue::Catalogue;
-use crate::command::Command;
+use crate::command::{Command, PlacementCommand};
 use crate::observation::Observation;
 use crate::records::NodeRecord;
 
@@ -86,6 +88,8 @@ pub struct Findings {
     pub waiting: BTreeMap<GroupId, String>,
     /// For each node, the replicas that are lost there or have to leave it, and that no disk can take.
     pub unplaced: BTreeMap<NodeId, u32>,
+    /// Former replicas whose disks are needed for one of the waiting groups.
+    pub obstacles: BTreeSet<ReplicaId>,
     /// Moves that were begun for the balance.
     pub balance_moves: u64,
     /// Nothing moves, and the balance has found nothing to move.
@@ -223,6 +227,7 @@ impl Planner {
 fn known_to_all(seen: &Observation, mut proposals: Vec<Proposal>) -> Vec<Proposal> {
     proposals.retain(|(command, _)| match command {
         Command::Maintenance(_) => seen.outdated.is_empty(),
+        Command::Placement(PlacementCommand::Regrow { .. }) => seen.without_regrowth.is_empty(),
         Command::Placement(_) => seen.without_placement.is_empty(),
         _ => true,
     });

@@ -16,7 +16,7 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_core::event::Member;
 
 use super::targets::Targets;
-use super::{Planner, Proposal, counts, meta};
+use super::{Planner, Proposal, counts, meta, obstacles};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
 use crate::former::Fate;
@@ -325,6 +325,7 @@ impl Planner {
         for (group, needs) in needy {
             proposals.extend(self.meet_first(targets, &group, needs));
         }
+        self.findings.obstacles = obstacles::find(targets, self.findings.waiting.keys().copied());
         self.findings
             .waiting
             .retain(|group, _| !catalogue.is_only_binned(*group));

@@ -1,8 +1,9 @@
 //! Choosing the target disk of a move, and limiting the number of concurrent moves.
 //!
 //! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to
-//! stay degraded than to fill the disks that other volumes depend on. Data that unfinished work has
-//! yet to write counts as written (`room`), but a rebuild does not yield to a clone or a restore.
+//! stay degraded than to fill the disks that other volumes depend on. The exception is a salvaged
+//! volume that is down to its last copy. Data that unfinished work has yet to write counts as
+//! written (`room`), but a rebuild does not yield to a clone or a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,9 +103,11 @@ impl<'a> Targets<'a> {
         self.catalogue.volumes.get(&group.volume?.reads_from()?)
     }
 
-    /// Whether this is a replica of a clone whose source was rebuilt away from its disk.
+    /// Whether this is a replica of a clone whose source was rebuilt away from its disk. If the snapshot is lost, no other disk is better.
     pub(super) fn is_stranded(&self, group: &Group<'_>, member: &Member) -> bool {
+        let is_lost = |volume: &VolumeRecord| volume.origin.as_ref().is_some_and(|origin| origin.is_lost);
         self.source(group)
+            .filter(|_| !group.volume.is_some_and(is_lost))
             .is_some_and(|source| source.replicas.iter().all(|replica| replica.disk != member.disk))
     }
 
@@ -183,17 +186,32 @@ impl<'a> Targets<'a> {
             "the engines that could take it are of an earlier release: upgrade them".to_owned()
         })?;
         self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
-        let (bytes, owed) = self.demand(group, member);
-        keep(
-            &|own| group.volume.is_none() || self.spare_bytes(own, owed(&self.owed, own.disk.id)) > bytes,
-            &|| {
-                format!(
-                    "no disk that could take it has {} free and a tenth to spare, after other unfinished work: add a disk, or free up space",
-                    ByteSize(bytes)
-                )
-            },
-        )?;
+        self.keep_space(group, member, &mut keep)?;
         Ok(found)
+    }
+
+    /// Narrows candidates down to those with enough free space.
+    fn keep_space(
+        &self,
+        group: &Group<'_>,
+        member: &Member,
+        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> String) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let Some(volume) = group.volume else { return Ok(()) };
+        let (bytes, owed) = self.demand(group, member);
+        let is_last_copy: bool =
+            group.changes.generation() > 0 && volume.replicas.len() == 1 && volume.replicas_wanted() > 1;
+        let usable_bytes = |own: &Candidate<'a>| match owed(&self.owed, own.disk.id) {
+            owed_bytes if is_last_copy => own.free_bytes.saturating_sub(owed_bytes),
+            owed_bytes => self.spare_bytes(own, owed_bytes),
+        };
+        let reserve: &str = if is_last_copy { "" } else { " and a tenth to spare" };
+        keep(&|own| usable_bytes(own) > bytes, &|| {
+            format!(
+                "no disk that could take it has {} free{reserve}, after other unfinished work: add a disk, or free up space",
+                ByteSize(bytes)
+            )
+        })
     }
 
     /// Narrows candidates down to the volume's zones and its spread.
@@ -337,12 +355,20 @@ impl<'a> Targets<'a> {
 
     /// Places for so many more replicas, all or none. They count for the rest of the plan.
     pub(super) fn add(&mut self, group: &Group<'_>, more: usize) -> Result<Vec<(NodeId, DiskId)>, String> {
+        let larger: Group<'_> = self.places(group, more)?;
+        let added: &[Member] = &larger.members[group.members.len()..];
+        added.iter().for_each(|member| self.count(&larger, member, member.disk));
+        Ok(added.iter().map(|member| (member.node, member.disk)).collect())
+    }
+
+    /// The group with so many more members, each in its best place.
+    pub(super) fn places<'g>(&self, group: &Group<'g>, more: usize) -> Result<Group<'g>, String> {
         let unplaced = |number: usize| Member {
             replica: ReplicaId(u64::MAX - number as u64),
             node: NodeId::NIL,
             disk: DiskId::NIL,
         };
-        let mut larger: Group<'_> = group.clone();
+        let mut larger: Group<'g> = group.clone();
         let before: usize = larger.members.len();
         larger.members.extend((0..more).map(unplaced));
         for index in before..before + more {
@@ -351,9 +377,7 @@ impl<'a> Targets<'a> {
             let (node, disk) = best.place();
             larger.members[index] = Member { node, disk, ..member };
         }
-        let added: &[Member] = &larger.members[before..];
-        added.iter().for_each(|member| self.count(&larger, member, member.disk));
-        Ok(added.iter().map(|member| (member.node, member.disk)).collect())
+        Ok(larger)
     }
 
     /// Counts a move of `member` to a disk.

@@ -4,6 +4,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal};
+use crate::codec;
 use crate::command::{Command, SnapshotCommand, Source};
 use crate::member_changes::MoveStep;
 use crate::records::SnapshotPhase;
@@ -297,4 +298,31 @@ fn chains_have_a_bound_that_whole_clones_do_not_count_for() {
     assert!(refusal.contains("none of which is flattened yet"), "{refusal}");
     whole(&mut catalogue, clones[3]);
     assert!(run(&mut catalogue, &command).is_ok());
+}
+
+#[test]
+fn a_lost_snapshot_goes_although_clones_need_it_and_they_pin_nothing_any_more() {
+    let mut catalogue: Catalogue = sample(4);
+    let source: GroupId = add_volume(&mut catalogue, "v", SIZE, &[1, 2, 3]);
+    let id: SnapshotId = snapshot(&mut catalogue, source, "s", 5);
+    let [clone, flattened] = ["c", "f"].map(|name| clone_of(&mut catalogue, name, (source, Some(id))));
+    let second: GroupId = clone_of(&mut catalogue, "d", (clone, None));
+    one_whole(&mut catalogue, flattened, 0);
+    let relocate: Command = Command::MoveReplica {
+        group: source,
+        replica: catalogue.volumes[&source].replicas[0].id,
+        place: (node(4), disk(4)),
+    };
+    run(&mut catalogue, &relocate).unwrap_err();
+    let lose: Command = Command::Snapshot(SnapshotCommand::Lose {
+        group: source,
+        snapshot: id,
+    });
+    let (_, logged) = codec::decode_command(&codec::encode_command(1, &lose)).unwrap();
+    run(&mut catalogue, &logged).unwrap();
+    let mut catalogue: Catalogue = codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap();
+    assert_eq!(phase(&catalogue, source, id).0, SnapshotPhase::Deleting);
+    let lacks_base = |group: GroupId| catalogue.volumes[&group].origin.as_ref().unwrap().lacks_base();
+    assert_eq!([clone, second, flattened].map(lacks_base), [true, true, false]);
+    run(&mut catalogue, &relocate).unwrap();
 }

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 87] = [
+pub(crate) const CALLS: [(&str, Nature); 89] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -73,6 +73,7 @@ pub(crate) const CALLS: [(&str, Nature); 87] = [
     ("ListVolumes", Reads),
     ("LocateNode", Changes(&[Operator])),
     ("MoveVolume", Changes(&[Operator, CsiController])),
+    ("OfferDonor", Internal),
     ("OpenDisk", Internal),
     ("OpenNbd", Changes(&[CsiController])),
     ("Ping", Internal),
@@ -82,6 +83,7 @@ pub(crate) const CALLS: [(&str, Nature); 87] = [
     ("RegisterNode", Internal),
     ("RemoveDisk", Changes(&[])),
     ("RemoveNode", Changes(&[Operator])),
+    ("RepairVolume", Changes(&[CsiController])),
     ("ReplaceDisk", Changes(&[Operator])),
     ("ReportBackups", Changes(&[CsiController])),
     ("ReportReplica", Internal),

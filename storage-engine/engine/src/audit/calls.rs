@@ -44,6 +44,11 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "WakeVolume" => told::<api::GetVolumeRequest>(message),
         "RemoveDisk" => told::<api::RemoveDiskRequest>(message),
         "RemoveNode" => told::<api::RemoveNodeRequest>(message),
+        "RepairVolume" => {
+            let mut request: api::RepairVolumeRequest = Message::decode(message).ok()?;
+            request.pieces.iter_mut().for_each(|piece| piece.data.clear());
+            told::<api::RepairVolumeRequest>(&request.encode_to_vec())
+        }
         "ReplaceDisk" => told::<api::ReplaceDiskRequest>(message),
         "ResizeVolume" => told::<api::ResizeVolumeRequest>(message),
         "ReturnNode" => told::<api::ReturnNodeRequest>(message),
@@ -107,6 +112,20 @@ mod tests {
         };
         let told: String = asked("ExportVolume", &request.encode_to_vec()).unwrap().to_string();
         assert!(told.contains("host") && !told.contains("twelve"), "{told}");
+    }
+
+    #[test]
+    fn the_data_of_a_repair_stays_out_of_the_log() {
+        let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+            pieces: vec![api::RestoredPiece {
+                block: 9,
+                blocks: 1,
+                data: vec![77; 4096],
+            }],
+            ..api::RepairVolumeRequest::default()
+        };
+        let told: String = asked("RepairVolume", &request.encode_to_vec()).unwrap().to_string();
+        assert!(told.contains('9') && !told.contains("77"), "{told}");
     }
 
     #[test]

@@ -102,6 +102,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
         former_nodes: convert::former_nodes(catalogue),
         no_leader: String::new(),
         rebuilds: Some(convert::rebuild_settings(catalogue.rebuilds())),
+        obstacles: Some(convert::obstacles(found)),
         salvaging: catalogue
             .groups_with(VolumeKey::Unsettled)
             .filter(|group| group.changes.is_salvaging())

@@ -22,6 +22,7 @@ mod new_volume;
 mod points;
 mod rebuilds;
 mod removal;
+mod repair;
 mod replacements;
 mod replicas;
 mod restore;
@@ -52,7 +53,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::access;
 use crate::peers::{catalogue_watch, changed};
 use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey, traffic};
-use crate::reconcile::{hold, init, join, openings};
+use crate::reconcile::{hold, init, join, openings, repairs};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 pub use tunnel::Forwarded;
@@ -521,6 +522,18 @@ impl Control for ControlService {
 
     async fn scrub_disk(&self, request: Request<api::ScrubDiskRequest>) -> Reply<api::Scrub> {
         scrub::scrub(&self.engine, request).await
+    }
+
+    async fn repair_volume(&self, request: Request<api::RepairVolumeRequest>) -> Reply<api::RepairVolumeReply> {
+        repair::repair(&self.engine, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn offer_donor(&self, request: Request<api::OfferDonorRequest>) -> Reply<api::OfferDonorReply> {
+        repairs::take_offer(&self.engine, request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn advance_swap(&self, request: Request<api::AdvanceSwapRequest>) -> Reply<api::AdvanceSwapReply> {

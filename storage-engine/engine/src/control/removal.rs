@@ -96,7 +96,8 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
     };
     catalogue
         .groups()
-        .filter(|group| !catalogue.is_only_binned(group.id))
+        // A deleted volume counts only for its snapshots. The clones that read from it are on the same disks, and need no quorum of it.
+        .filter(|group| group.volume.is_some_and(|volume| !volume.hidden) || catalogue.has_visible_snapshots(group.id))
         .filter_map(finding)
         .collect()
 }

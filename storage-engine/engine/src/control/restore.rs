@@ -109,16 +109,7 @@ pub(super) async fn open(
                 .into_inner(),
         ));
     }
-    let cipher: Option<Arc<VolumeCipher>> = match &volume.encryption {
-        Some(key) => Some(
-            engine
-                .keys
-                .open(encryption::owner(&catalogue, group)?, key)
-                .await
-                .map_err(|error| Status::unavailable(error.to_string()))?,
-        ),
-        None => None,
-    };
+    let cipher: Option<Arc<VolumeCipher>> = cipher_of(engine, &catalogue, volume).await?;
     let session = Arc::new(Session {
         group,
         generation,
@@ -156,6 +147,46 @@ async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::Rest
         .ok_or_else(|| Status::unavailable("the worker stopped responding"))
 }
 
+/// What the volume's blocks are stored with, if it is encrypted.
+pub(super) async fn cipher_of(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+) -> Result<Option<Arc<VolumeCipher>>, Status> {
+    let Some(key) = &volume.encryption else { return Ok(None) };
+    let opened = engine.keys.open(encryption::owner(catalogue, volume.group)?, key).await;
+    opened.map(Some).map_err(|error| Status::unavailable(error.to_string()))
+}
+
+/// A piece of a backup as the volume stores it.
+pub(super) fn stored(
+    cipher: Option<&VolumeCipher>,
+    api::RestoredPiece {
+        block,
+        blocks,
+        mut data,
+    }: api::RestoredPiece,
+) -> Result<Supplied, Status> {
+    if block > LBA_END_MAX
+        || blocks > ENTRY_BLOCKS_MAX
+        || ![0, u64::from(blocks) * BLOCK_BYTES].contains(&(data.len() as u64))
+    {
+        return Err(Status::invalid_argument(format!(
+            "the piece at block {block} has {blocks} blocks and {} bytes: send up to {ENTRY_BLOCKS_MAX} whole blocks of the volume",
+            data.len()
+        )));
+    }
+    if let Some(cipher) = cipher.filter(|_| !data.is_empty()) {
+        let mut secret: Vec<u8> = vec![0; data.len()];
+        cipher.encrypt(Lba(block), &data, &mut secret);
+        data = secret;
+    }
+    Ok(Supplied {
+        blocks: block..block + u64::from(blocks),
+        data: data.into(),
+    })
+}
+
 struct Session {
     group: GroupId,
     generation: u8,
@@ -168,7 +199,7 @@ impl Session {
         let pieces: Vec<Supplied> = request
             .pieces
             .into_iter()
-            .map(|piece| self.stored(piece))
+            .map(|piece| stored(self.cipher.as_deref(), piece))
             .collect::<Result<_, _>>()?;
         if !pieces.is_sorted_by(|one, next| one.blocks.end <= next.blocks.start) {
             return Err(Status::invalid_argument("pieces overlap, or are not in order"));
@@ -197,34 +228,6 @@ impl Session {
             sleep(PAUSE).await;
         }
         Ok(api::RestoreReply::default())
-    }
-
-    fn stored(
-        &self,
-        api::RestoredPiece {
-            block,
-            blocks,
-            mut data,
-        }: api::RestoredPiece,
-    ) -> Result<Supplied, Status> {
-        if block > LBA_END_MAX
-            || blocks > ENTRY_BLOCKS_MAX
-            || ![0, u64::from(blocks) * BLOCK_BYTES].contains(&(data.len() as u64))
-        {
-            return Err(Status::invalid_argument(format!(
-                "the piece at block {block} has {blocks} blocks and {} bytes: send up to {ENTRY_BLOCKS_MAX} whole blocks of the volume",
-                data.len()
-            )));
-        }
-        if let Some(cipher) = self.cipher.as_ref().filter(|_| !data.is_empty()) {
-            let mut secret: Vec<u8> = vec![0; data.len()];
-            cipher.encrypt(Lba(block), &data, &mut secret);
-            data = secret;
-        }
-        Ok(Supplied {
-            blocks: block..block + u64::from(blocks),
-            data: data.into(),
-        })
     }
 
     async fn ask(&self, step: RestoreStep) -> Result<CommandReply, Status> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::units::ByteSize;
 use cairn_catalogue::{
     Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
     SnapshotRecord, VolumeRecord, codec, salvage,
@@ -17,7 +18,8 @@ use tonic::{Request, Status};
 
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
-use crate::peers::{convert, lookup, route, rules, survey};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{convert, lookup, route, rules};
 use crate::state::Engine;
 
 /// How long the survivor's disk, or the new meta group, may take.
@@ -35,33 +37,12 @@ pub(super) async fn volume(
         name => Some(lookup::node(&catalogue, name)?.id),
     };
     let group: GroupId = volume.group;
-    let holders: BTreeSet<NodeId> = volume.salvageable().iter().map(|member| member.node).collect();
-    let nodes: Vec<NodeRecord> = holders
-        .iter()
-        .filter_map(|node| catalogue.nodes.get(node))
-        .cloned()
-        .collect();
-    let question = api::GetRemainsRequest {
-        // It tells the replicas of another salvage from those of this one.
-        with_catalogue: true,
-        with_replicas: true,
-        volume_id: group.get(),
-    };
-    let found: Vec<Remains> = remains::gather(engine, nodes, question).await?.replicas;
+    let found: Vec<Remains> = replicas_left(engine, &catalogue, volume).await?;
     let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(Status::failed_precondition)?;
     let survivor: Member = chosen.member;
     let mut consequences: Vec<String> = salvage::consequences(&catalogue, volume, &found, chosen);
-    consequences.extend(
-        unfinished(&catalogue, group)
-            .filter(|record| !record.hidden)
-            .map(|record| {
-                format!(
-                    "Snapshot '{}' is unfinished, and is cancelled unless the remaining replica has it.",
-                    record.name
-                )
-            }),
-    );
-    let reply = api::SalvageReply {
+    consequences.extend(further_consequences(engine, &catalogue, volume, survivor).await);
+    let mut reply: api::SalvageReply = api::SalvageReply {
         node: catalogue.node_name(survivor.node),
         consequences,
         done: request.confirmed,
@@ -86,6 +67,13 @@ pub(super) async fn volume(
             .execute(&Command::Snapshot(SnapshotCommand::Delete { group, snapshot }))
             .await?;
     }
+    // The survivor has applied the end of its log by now, and may have more snapshots than before, or fewer.
+    let feared: Vec<String> = salvage::snapshot_losses(&catalogue, chosen);
+    reply.consequences.retain(|sentence| !feared.contains(sentence));
+    reply
+        .consequences
+        .extend(salvage::snapshot_losses(&engine.meta.view(), &salvaged));
+    lose_snapshots(engine, group, &snapshots).await?;
     let complete = SalvageCommand::Complete {
         group,
         revision: salvaged.revision,
@@ -95,6 +83,80 @@ pub(super) async fn volume(
     engine.wake.notify_one();
     tracing::warn!(volume = volume.name, from = reply.node, "a volume is salvaged");
     Ok(reply)
+}
+
+/// The replicas of the volume that respond, and those of its sources on the same nodes.
+async fn replicas_left(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+) -> Result<Vec<Remains>, Status> {
+    let mut holders: BTreeSet<NodeId> = volume.salvageable().iter().map(|member| member.node).collect();
+    let mut found: Vec<Remains> = Vec::new();
+    for asked in std::iter::once(volume).chain(salvage::sources(catalogue, volume)) {
+        let nodes = holders.iter().filter_map(|node| catalogue.nodes.get(node));
+        let question: api::GetRemainsRequest = api::GetRemainsRequest {
+            // It tells the replicas of another salvage from those of this one.
+            with_catalogue: true,
+            with_replicas: true,
+            volume_id: asked.group.get(),
+        };
+        let left: Left = remains::gather(engine, nodes.cloned().collect(), question).await?;
+        found.extend(left.replicas);
+        holders = left.nodes;
+    }
+    Ok(found)
+}
+
+/// What [`salvage::consequences`] does not know: the survivor's present state, and the snapshots that are cancelled here.
+async fn further_consequences(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    survivor: Member,
+) -> Vec<String> {
+    let seen: Survey = survey::survey_group(engine, catalogue, volume.group, &[survivor.node].into()).await;
+    let status: Option<&api::ReplicaStatus> = seen.replicas.get(&survivor.replica);
+    let node: String = catalogue.node_name(survivor.node);
+    let mut told: Vec<String> = Vec::new();
+    if status.is_some_and(|status| status.catch_up.is_some()) {
+        told.push(format!(
+            "The replica on {node} was catching up. It goes back to its state before that, and may be far behind."
+        ));
+    }
+    if let Some(lost) = status.and_then(|status| status.lost.as_ref()) {
+        told.push(format!(
+            "The replica on {node} has {} of lost blocks. Reads of them fail until they are repaired or overwritten.",
+            ByteSize(lost.bytes)
+        ));
+    }
+    let cancelled = unfinished(catalogue, volume.group).filter(|record| !record.hidden);
+    told.extend(cancelled.map(|record| {
+        format!(
+            "Snapshot '{}' is unfinished, and is cancelled unless the remaining replica has it.",
+            record.name
+        )
+    }));
+    told
+}
+
+/// Deletes the ready snapshots that are not among those `present` on the survivor. The end of the salvage would keep those that clones
+/// need. While an engine is too old to mark such a clone, its snapshot is at least hidden.
+async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, present: &[SnapshotId]) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let marks_clones: bool = rules::are_known(engine, &catalogue, rules::SALVAGE_WITH_CLONES);
+    let lost: Vec<SnapshotId> = salvage::lost_snapshots(&catalogue, group, present)
+        .map(|record| record.id)
+        .collect();
+    for snapshot in lost {
+        let command: SnapshotCommand = if marks_clones {
+            SnapshotCommand::Lose { group, snapshot }
+        } else {
+            SnapshotCommand::Delete { group, snapshot }
+        };
+        engine.meta.execute(&Command::Snapshot(command)).await?;
+    }
+    Ok(())
 }
 
 /// The snapshots that a salvage cancels unless the survivor has them. The lost replicas may have taken one, and their late report

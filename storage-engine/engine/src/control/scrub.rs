@@ -9,7 +9,7 @@ use cairn_core::event::{Command, CommandReply, ScrubReport, ScrubRequest, ScrubS
 use tonic::{Request, Response, Status};
 
 use crate::disks::{AskError, DiskThread, DiskView, ask};
-use crate::peers::{convert, route};
+use crate::peers::{convert, route, survey};
 use crate::state::Engine;
 
 /// How long a disk's thread may take to answer.
@@ -40,9 +40,25 @@ pub(super) async fn scrub(
         each.push(message(disk, &engine.config.name, path, &status));
     }
     match summed(&each) {
-        Some(scrub) => Ok(Response::new(scrub)),
+        Some(scrub) => Ok(Response::new(api::Scrub {
+            lost_volumes: lost_volumes(engine, disk, &scrub).await,
+            ..scrub
+        })),
         None => pass_on(engine, request, disk).await,
     }
+}
+
+/// The volumes whose replicas on the disk list lost blocks. That takes a look at every replica, so it waits for a pass with a loss.
+async fn lost_volumes(engine: &Engine, disk: DiskId, scrub: &api::Scrub) -> Vec<String> {
+    if scrub.running.is_some() || scrub.last.is_none_or(|pass| pass.unrepairable == 0) {
+        return Vec::new();
+    }
+    let (groups, view) = (survey::local_groups(engine, None).await, engine.meta.view());
+    let lost = groups
+        .iter()
+        .filter(|(region, status)| region.whole() == disk.whole() && !status.lost.is_empty());
+    lost.filter_map(|(_, status)| Some(view.volumes.get(&status.spec.group)?.name.clone()))
+        .collect()
 }
 
 /// Of a disk's regions. Its pass goes on while any of theirs does.
@@ -138,6 +154,7 @@ fn message(disk: DiskId, node: &str, path: String, status: &ScrubStatus) -> api:
         last: status.last.as_ref().map(|(report, _)| pass(report)),
         last_ended_s_ago: status.last.map_or(0, |(_, ago)| ago.as_secs()),
         next_in_s: status.next_in.map(|next| next.as_secs()),
+        lost_volumes: Vec::new(),
     }
 }
 

@@ -86,6 +86,8 @@ pub struct VolumeSpace {
     pub replicas_away: usize,
     /// The age of its oldest recovery point.
     pub recovery_window_s: u64,
+    /// Blocks of the volume and its snapshots that no replica could supply.
+    pub lost_blocks: u64,
 }
 
 impl Metrics {

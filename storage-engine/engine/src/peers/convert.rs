@@ -8,6 +8,7 @@ use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_catalogue::Terms;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
+use cairn_catalogue::planner::Findings;
 use cairn_catalogue::{
     Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, RebuildProgress, RebuildSettings, Replacement,
     SnapshotKind, SnapshotPhase, SnapshotRecord, VolumePhase, VolumeRecord, WrappedKey, codec,
@@ -125,6 +126,12 @@ pub(crate) fn rebuild_settings(settings: RebuildSettings) -> api::RebuildSetting
     }
 }
 
+pub(crate) fn obstacles(findings: &Findings) -> api::ReplicaIds {
+    api::ReplicaIds {
+        ids: findings.obstacles.iter().map(|replica| replica.get()).collect(),
+    }
+}
+
 /// A volume as the catalogue has it; the live fields are left empty.
 pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
     let (state, health) = match volume.phase() {
@@ -162,6 +169,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         served_bytes: 0,
         rebuilds: Vec::new(),
         writes_slowed: false,
+        lost: None,
         revision: 0,
         limits: Some(limits_message(&volume.limits)),
         encryption: volume.encryption.as_ref().map(encryption),
@@ -169,6 +177,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             name: origin.name.clone(),
             backup: origin.backup.clone(),
             whole: origin.is_whole(),
+            lost: origin.lacks_base(),
             size_bytes: origin.size_bytes,
             filled_bytes: if origin.is_whole() { origin.size_bytes } else { 0 },
         }),
@@ -397,6 +406,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
             })
             .collect(),
         slowing_writes: report.is_slowing_writes,
+        lost: super::lost::message(&status.lost),
         lagging_replica_ids: report.lagging.into_iter().map(ReplicaId::get).collect(),
         behind_replica_ids: status.behind.iter().map(|replica| replica.get()).collect(),
     }
@@ -428,6 +438,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         holder: status.holder.parse().ok(),
         backlogs: status.backlogs.iter().map(backlog).collect(),
         is_slowing_writes: status.slowing_writes,
+        has_lost_blocks: status.lost.is_some(),
         state_left_bytes: status
             .catch_up
             .map(|own| own.estimated_blocks.saturating_sub(own.staged_blocks) * cairn_api::units::BLOCK_BYTES),

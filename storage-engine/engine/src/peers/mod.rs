@@ -25,6 +25,7 @@ pub(crate) mod fates;
 pub(crate) mod gather;
 pub(crate) mod handing;
 pub(crate) mod lookup;
+pub(crate) mod lost;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod pools;

@@ -138,6 +138,9 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         without_placement: rules::older_than(engine, catalogue, rules::PLACEMENT)
             .map(|node| node.id)
             .collect(),
+        without_regrowth: rules::older_than(engine, catalogue, rules::SALVAGE_WITH_CLONES)
+            .map(|node| node.id)
+            .collect(),
         ..Observation::default()
     }
 }

@@ -34,6 +34,8 @@ pub(crate) const TENANCY: u32 = 9;
 pub(crate) const JOINED: u32 = 9;
 /// For limited and paused rebuilds.
 pub(crate) const REBUILDS: u32 = 10;
+/// For salvages that clones do not hold up: their snapshots can be lost, and their sources regrow.
+pub(crate) const SALVAGE_WITH_CLONES: u32 = 10;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///

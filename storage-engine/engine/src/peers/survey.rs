@@ -9,11 +9,12 @@ use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::ReplicaReport;
-use cairn_catalogue::{Catalogue, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
+use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
 
 use super::convert::{self, ROLE_DAMAGED};
+use super::lost;
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -186,7 +187,13 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
         };
         groups.map(replica).collect()
     };
-    let mut replicas: Vec<_> = told.iter().flat_map(of_disk).collect();
+    let mut replicas: Vec<api::LocalReplica> = told.iter().flat_map(of_disk).collect();
+    if asked.volume_id == 0 {
+        let losses = replicas
+            .iter_mut()
+            .filter_map(|replica| replica.status.as_mut()?.lost.as_mut());
+        losses.for_each(|own| own.ranges.truncate(lost::LISTED_RANGES_MAX));
+    }
     if asked.with_snapshots {
         for replica in &mut replicas {
             let spaces = snapshot_space(engine, replica).await;
@@ -483,6 +490,8 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         replica.status = survey.replicas.get(&ReplicaId(replica.replica_id)).cloned();
         if let Some(status) = &mut replica.status {
             status.snapshots = status.snapshots.saturating_sub(hidden);
+            // The volume has the leader's.
+            status.lost.iter_mut().for_each(|own| own.ranges.clear());
         }
     }
     let leader = leader_of(volume, survey);
@@ -491,6 +500,10 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         message.served_bytes = status.size_bytes;
         message.rebuilds = rebuilds(&message, status);
         message.writes_slowed = status.slowing_writes;
+        message.lost = status
+            .lost
+            .as_ref()
+            .map(|own| lost::with_snapshots(catalogue, volume.group, own));
         if let Some(origin) = message.origin.as_mut().filter(|origin| !origin.whole) {
             origin.filled_bytes = status.filled_bytes.min(origin.size_bytes);
         }
@@ -505,6 +518,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
     if volume.phase() != VolumePhase::Deleting && volume.has_majority() {
         message.health = leader
             .filter(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder))
+            .filter(|_| !volume.origin.as_ref().is_some_and(CloneOrigin::lacks_base))
             .map_or("unavailable", |(_, status)| {
                 health_under(status, &message, volume.policy.replicas.unwrap_or(0))
             })

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_catalogue::{Catalogue, NodeRecord, VolumeKey};
 use cairn_reactor::Dialling;
 use tokio::time::Instant;
 
@@ -89,7 +89,23 @@ fn partners(catalogue: &Catalogue, disk: DiskId) -> BTreeSet<DiskId> {
     of_volumes
         .chain(meta.iter().filter(|_| meta.contains(&disk)))
         .copied()
+        .chain(donor_partners(catalogue, disk))
         .collect()
+}
+
+/// The disks with former replicas of a disk's volumes, and those with the members of its own former replicas: they may supply blocks.
+fn donor_partners(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
+    let mut found: Vec<DiskId> = Vec::new();
+    for volume in catalogue.volumes.with(VolumeKey::WithRemoved) {
+        let members = volume.replicas.iter().map(|replica| replica.disk);
+        let donors = volume.member_changes.removed.iter().map(|member| member.disk);
+        if donors.clone().any(|donor| donor == disk) {
+            found.extend(members);
+        } else if members.clone().any(|member| member == disk) {
+            found.extend(donors.filter(|donor| !catalogue.is_given_up(*donor)));
+        }
+    }
+    found
 }
 
 impl PeerBook {
@@ -270,7 +286,9 @@ impl PeerBook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_catalogue::samples::{add_volume, disk, node, sample};
+    use cairn_catalogue::samples::{add_volume, disk, node, run, sample};
+    use cairn_catalogue::{Command, SalvageCommand};
+    use cairn_core::event::Member;
 
     #[test]
     fn what_was_heard_counts_until_the_catalogue_says_something_new() {
@@ -314,6 +332,20 @@ mod tests {
         assert_eq!(partners(&catalogue, disk(7)), [1, 8].map(disk).into());
         assert!(partners(&catalogue, disk(1)).is_superset(&[2, 3, 7, 8].map(disk).into()));
         assert!(partners(&catalogue, disk(9)).is_empty());
+    }
+
+    #[test]
+    fn a_survivor_and_its_fenced_replicas_stay_partners() {
+        let mut catalogue: Catalogue = sample(9);
+        let group: GroupId = add_volume(&mut catalogue, "v", 4096, &[7, 8, 9]);
+        let survivor: Member = catalogue.volumes[&group].members()[0];
+        run(
+            &mut catalogue,
+            &Command::Salvage(SalvageCommand::Begin { group, survivor }),
+        )
+        .unwrap();
+        assert_eq!(partners(&catalogue, disk(7)), [8, 9].map(disk).into());
+        assert_eq!(partners(&catalogue, disk(8)), [disk(7)].into());
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! [`addresses`]), expands volumes ([`expand`]), and notifies gateways of changes ([`tell`]).
 //!
 //! Moving replicas takes four parts: engines monitor each other ([`failure_detector`]), the meta leader plans ([`planner`]), disks create
-//! and drop replicas ([`replicas`]), and each group's leader changes its membership ([`members`]).
+//! and drop replicas ([`replicas`]), and each group's leader changes its membership ([`members`]). A former replica is first
+//! asked for lost blocks ([`donors`], [`repairs`]).
 
 mod addresses;
 mod bin;
@@ -11,6 +12,7 @@ mod clones;
 mod copy_leases;
 mod core_settings;
 mod disk_ends;
+mod donors;
 mod expand;
 mod failure_detector;
 pub(crate) mod group_snapshots;
@@ -26,6 +28,7 @@ mod own_report;
 mod planner;
 pub(crate) mod points;
 mod refound;
+pub(crate) mod repairs;
 mod replicas;
 mod resolve;
 mod sampling;

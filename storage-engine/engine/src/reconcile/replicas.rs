@@ -64,6 +64,8 @@ impl LocalReplicas {
                     report::replica(engine, group, replica, true).await
                 }
                 Duty::Drop => drop(engine, disk, &name, group, replica).await,
+                // It waits for other engines, so it has a task of its own.
+                Duty::Donate => continue,
                 Duty::Missing => {
                     if self.damaged.insert(replica) {
                         tracing::error!(
@@ -163,7 +165,7 @@ async fn make(
     }
 }
 
-async fn drop(
+pub(super) async fn drop(
     engine: &Arc<Engine>,
     disk: DiskId,
     name: &str,

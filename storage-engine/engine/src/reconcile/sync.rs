@@ -70,6 +70,8 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
         watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
         watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
+        watch::run::<super::donors::DonorDriver>(Arc::clone(&engine)),
+        watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine)),
         watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
         watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
         watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub mod channels;
 pub(crate) mod clients;
+pub(crate) mod donors;
 pub(crate) mod freezes;
 mod observer;
 pub mod openings;
@@ -114,6 +115,8 @@ pub struct Engine {
     /// Snapshots of several volumes that are made from here.
     pub(crate) snapshot_attempts: SnapshotAttempts,
     pub(crate) freezes: freezes::Freezes,
+    /// Held while a core is told of them, so that it never verifies with an older list.
+    pub(crate) donors: tokio::sync::Mutex<donors::Donors>,
     /// Wakes the background task that brings this engine in line with the catalogue.
     pub wake: Notify,
     /// Whether the identity is in doubt.
@@ -157,6 +160,7 @@ impl Engine {
             encrypting: tokio::sync::Mutex::new(()),
             snapshot_attempts: SnapshotAttempts::default(),
             freezes: freezes::Freezes::default(),
+            donors: tokio::sync::Mutex::default(),
             scout: Scout::new(disks.backend().places()),
             adding: tokio::sync::Mutex::new(()),
             rules: KnownRules::default(),

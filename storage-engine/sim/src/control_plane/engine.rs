@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::cut::{self, Cut, Reader};
 use cairn_catalogue::duties::{self, Duty};
@@ -47,6 +47,10 @@ pub(super) struct Engine {
     pub(super) space: Option<SpaceStatus>,
     /// Duties that its core is doing, with what is to be reported then.
     doing: BTreeMap<CommandId, Command>,
+    /// Verifications that its core was asked for, each with its group and the donor's disk.
+    pub(super) verifying: BTreeMap<CommandId, (GroupId, DiskId)>,
+    /// Those that have ended.
+    pub(super) verified: BTreeSet<(GroupId, DiskId)>,
     watcher: Watcher,
     vote: Vote,
     /// While it leads.
@@ -227,6 +231,10 @@ impl World {
         let mut reports: Vec<Command> = Vec::new();
         for (id, reply) in replies {
             reports.extend(engine.doing.remove(&id).filter(|_| reply.is_ok()));
+            let verified: Option<(GroupId, DiskId)> = engine.verifying.remove(&id);
+            engine
+                .verified
+                .extend(verified.filter(|_| reply == Ok(CommandReply::Verified(true))));
             match reply {
                 Ok(CommandReply::Groups(groups)) => {
                     engine.groups = groups.into_iter().map(|status| (status.spec.group, status)).collect();
@@ -271,6 +279,10 @@ impl World {
             self.send(node, Command::Salvage(SalvageCommand::Correct(Box::new(remains))));
         }
         for (duty, group, replica) in duties::of_disk(&view, disk_id(node), &present) {
+            let duty: Duty = match duty {
+                Duty::Donate if self.donate(node, &view, group, replica) => Duty::Drop,
+                duty => duty,
+            };
             let report: Command = match duty {
                 Duty::Join => advance(group, replica, MoveStep::Join, LogIndex(0)),
                 _ => Command::ReportReplica {

@@ -9,6 +9,7 @@
 //! | `events` | machine and disk failures, partitions, drains, retirements, and the creation and moves of volumes |
 //! | `disks` | disk removal, and moves to another pool |
 //! | `disaster` | quorum loss and salvage of the meta group, and the return of its old members |
+//! | `donors` | former replicas, which supply blocks until they may be dropped |
 //! | `bin` | a volume that is deleted and undeleted amid failures |
 //! | `checks` | the invariants during a run and at its end |
 //!
@@ -20,6 +21,7 @@ mod checks;
 mod copies;
 mod disaster;
 mod disks;
+mod donors;
 mod engine;
 mod events;
 

@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92, 93, 94"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -55,6 +55,8 @@ pub mod command {
         AbortTogether(super::AbortTogether),
         #[prost(message, tag = "46")]
         ReportWhole(super::ReportWhole),
+        #[prost(message, tag = "47")]
+        LoseSnapshot(super::DeleteSnapshot),
         #[prost(message, tag = "80")]
         GiveUpDisk(super::NamedDisk),
         #[prost(message, tag = "81")]
@@ -393,7 +395,7 @@ pub mod maintenance {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Placement {
-    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<placement::Kind>,
 }
 /// Nested message and enum types in `Placement`.
@@ -421,6 +423,9 @@ pub mod placement {
         CancelEmptying(super::NamedDisk),
         #[prost(message, tag = "10")]
         RemoveDisk(super::NamedDisk),
+        /// nobody goes
+        #[prost(message, tag = "11")]
+        Regrow(super::SetReplicas),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -829,6 +834,9 @@ pub struct Origin {
     pub released: bool,
     #[prost(string, tag = "7")]
     pub backup: ::prost::alloc::string::String,
+    /// a salvage has lost the snapshot
+    #[prost(bool, tag = "8")]
+    pub lost: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeSnapshot {

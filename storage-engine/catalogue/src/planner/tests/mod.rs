@@ -9,6 +9,7 @@ mod losses;
 mod permits;
 mod promises;
 mod rebuilds;
+mod salvaged;
 mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};

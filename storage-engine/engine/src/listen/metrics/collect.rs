@@ -89,7 +89,12 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
 /// Gauges of each volume: name, help, how to read it.
-const VOLUME_GAUGES: [(&str, &str, ReadVolume); 7] = [
+const VOLUME_GAUGES: [(&str, &str, ReadVolume); 8] = [
+    (
+        "cairn_volume_lost_bytes",
+        "Bytes of a volume and its snapshots that are corrupt on every reachable replica, reported by the volume's leader",
+        |volume| volume.lost_blocks * BLOCK_BYTES,
+    ),
     (
         "cairn_volume_recovery_window_seconds",
         "Age of a volume's oldest recovery point; 0 if it has none",

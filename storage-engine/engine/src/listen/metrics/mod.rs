@@ -61,6 +61,7 @@ async fn ask_volumes(engine: &Engine) {
         let space = VolumeSpace {
             size_blocks: status.size_blocks,
             space: status.space,
+            lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
             recovery_window_s: status
                 .history
                 .oldest_point_unix_s

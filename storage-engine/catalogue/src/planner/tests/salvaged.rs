@@ -1,0 +1,124 @@
+//! The rebuild of a salvaged volume, and what becomes of its fenced replicas meanwhile.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_core::event::Member;
+use cairn_core::membership::first_revision;
+
+use super::Scene;
+use crate::donors::{self, Donor, Verdict};
+use crate::duties::{self, Duty};
+use crate::observation::{Observation, ReplicaReport};
+use crate::samples::{disk, node};
+use crate::{Command, PlacementCommand, SalvageCommand};
+
+const VOLUME: GroupId = GroupId(2);
+
+/// A volume on the first three nodes, salvaged from the first. Returns its former members.
+fn salvage(scene: &mut Scene) -> Vec<Member> {
+    scene.made();
+    scene.settle();
+    let members: Vec<Member> = scene.catalogue.volumes[&VOLUME].members();
+    let snapshots: Vec<SnapshotId> = scene.catalogue.snapshots_of(VOLUME).map(|own| own.id).collect();
+    scene.run(Command::Salvage(SalvageCommand::Begin {
+        group: VOLUME,
+        survivor: members[0],
+    }));
+    scene.run(Command::Salvage(SalvageCommand::Complete {
+        group: VOLUME,
+        revision: LogIndex(first_revision(1).get() + 1),
+        snapshots,
+    }));
+    members
+}
+
+fn obstacles(scene: &mut Scene) -> usize {
+    scene.look(0);
+    scene.planner.findings().obstacles.len()
+}
+
+#[test]
+fn only_the_fenced_replicas_without_which_a_rebuild_can_begin_are_obstacles() {
+    for (nodes, silent, expected) in [(3, &[][..], 2), (3, &[3], 0), (4, &[], 1), (4, &[3], 1), (5, &[], 0)] {
+        let mut scene: Scene = Scene::new(nodes, &[&[1, 2, 3]]);
+        salvage(&mut scene);
+        scene.silence(silent);
+        assert_eq!(obstacles(&mut scene), expected, "{nodes} nodes, without {silent:?}");
+    }
+}
+
+#[test]
+fn the_space_that_a_fenced_replica_takes_counts_as_free_for_its_successor() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    salvage(&mut scene);
+    scene.stored_bytes = 1 << 30;
+    let mut seen: Observation = scene.seen();
+    for (_, free_bytes) in seen.nodes.iter_mut().flat_map(|node| &mut node.disks).flatten() {
+        *free_bytes = 4096;
+    }
+    scene.planner.plan(&scene.catalogue, &seen, scene.now);
+    assert_eq!(scene.planner.findings().obstacles.len(), 2);
+}
+
+#[test]
+fn a_last_copy_may_use_the_last_tenth_of_a_disk() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    salvage(&mut scene);
+    scene.stored_bytes = scene.catalogue.disk(disk(2)).unwrap().size_bytes / 100 * 97;
+    scene.settle();
+    assert_eq!(scene.nodes_of(VOLUME), [1, 2, 3], "{}", scene.waiting());
+}
+
+#[test]
+fn a_clone_that_is_never_flattened_holds_up_the_rebuild_only_while_an_engine_is_old() {
+    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    scene.clone_of(VOLUME, "clone");
+    salvage(&mut scene);
+    let mut seen: Observation = scene.seen();
+    seen.without_regrowth.insert(node(5));
+    scene.planner.plan(&scene.catalogue, &seen, scene.now);
+    assert!(scene.waiting().contains("until it is flattened"), "{}", scene.waiting());
+    scene.settle();
+    assert_eq!(scene.nodes_of(VOLUME), [1, 4, 5]);
+}
+
+#[test]
+fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
+    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let former: Member = salvage(&mut scene)[1];
+    let present: BTreeSet<(GroupId, ReplicaId)> = [(VOLUME, former.replica)].into();
+    let all: Vec<(Duty, GroupId, ReplicaId)> = duties::of_disk(&scene.catalogue, former.disk, &present);
+    assert_eq!(all, [(Duty::Donate, VOLUME, former.replica)]);
+    // With a leader that lists nothing, with one that has lost blocks, and without one.
+    let verdicts = |scene: &Scene, is_fenced: bool, is_obstacle: bool| {
+        let donor: Donor = Donor {
+            disk: former.disk,
+            is_fenced,
+            is_obstacle,
+        };
+        [Some(false), Some(true), None].map(|lost: Option<bool>| {
+            let leader: Option<ReplicaReport> = lost.map(|has_lost_blocks| ReplicaReport {
+                has_lost_blocks,
+                ..ReplicaReport::default()
+            });
+            donors::judge(
+                &scene.catalogue,
+                &scene.catalogue.volumes[&VOLUME],
+                donor,
+                leader.as_ref(),
+            )
+        })
+    };
+    let (keep, verify, drop): (Verdict, Verdict, Verdict) = (Verdict::Keep, Verdict::Verify, Verdict::Drop);
+    assert_eq!(verdicts(&scene, true, false), [keep, keep, keep]);
+    assert_eq!(verdicts(&scene, true, true), [verify, verify, keep]);
+    assert_eq!(verdicts(&scene, false, false), [drop, verify, keep]);
+    scene.run(PlacementCommand::EmptyDisk(former.disk));
+    assert_eq!(verdicts(&scene, true, false), [verify, verify, drop]);
+    scene.run(PlacementCommand::CancelEmptying(former.disk));
+    scene.look(0);
+    assert_eq!(verdicts(&scene, true, false), [keep, keep, keep], "while it is rebuilt");
+    scene.settle();
+    assert_eq!(verdicts(&scene, true, false), [drop, verify, keep]);
+}

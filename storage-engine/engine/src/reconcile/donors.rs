@@ -1,0 +1,186 @@
+//! Keeps the former replicas on this engine's disks as donors, and drops them when [`cairn_catalogue::donors`] allows it.
+//!
+//! A core forgets that a replica is fenced when it restarts, and a new leader knows no donors. So both are repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_catalogue::donors::{self, Donor, Verdict};
+use cairn_catalogue::duties::{self, Duty};
+use cairn_catalogue::observation::ReplicaReport;
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{GroupStatus, Member, RepairStep};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Request, Response, Status};
+
+use super::watch::Task;
+use super::{repairs, replicas};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{convert, on_leader};
+use crate::state::Engine;
+
+/// How long another engine may take.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The pause between two offers to the same leader. Each has it ask for all its lost blocks again.
+const OFFER_PAUSE: Duration = Duration::from_secs(10);
+
+/// The background task's memory.
+#[derive(Default)]
+pub(super) struct DonorDriver {
+    /// To which leader each donor was last offered, and when.
+    offered: BTreeMap<ReplicaId, (ReplicaId, Instant)>,
+}
+
+impl Task for DonorDriver {
+    const BUSY_PAUSE: Duration = Duration::from_secs(1);
+    const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let local: Vec<(DiskId, &VolumeRecord, GroupStatus)> = fence_all(engine, &view).await;
+        let kept: BTreeSet<ReplicaId> = local.iter().map(|(.., status)| status.replica).collect();
+        self.offered.retain(|replica, _| kept.contains(replica));
+        if local.is_empty() {
+            return false;
+        }
+        let volumes: Vec<&VolumeRecord> = local.iter().map(|(_, volume, _)| *volume).collect();
+        let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, holds| holds).await;
+        let any_fenced: bool = local
+            .iter()
+            .any(|(_, volume, status)| donors::is_fenced(volume, status));
+        let obstacles: BTreeSet<ReplicaId> = if any_fenced {
+            obstacles(engine, kept).await
+        } else {
+            BTreeSet::new()
+        };
+        for (disk, volume, status) in local {
+            let donor: Donor = Donor {
+                disk,
+                is_fenced: donors::is_fenced(volume, &status),
+                is_obstacle: obstacles.contains(&status.replica),
+            };
+            let leader: Option<(Member, &api::ReplicaStatus)> = survey::leader_of(volume, &seen);
+            let report: Option<ReplicaReport> = leader.map(|(_, status)| convert::replica_report(status));
+            let may_go: bool = match (donors::judge(&view, volume, donor, report.as_ref()), leader) {
+                (Verdict::Drop, _) => true,
+                (_, None) => false,
+                (verdict, Some((leader, _))) => {
+                    let request: api::OfferDonorRequest = api::OfferDonorRequest {
+                        volume_id: volume.group.get(),
+                        disk_id: disk.to_string(),
+                        verify: verdict == Verdict::Verify,
+                    };
+                    self.offer(engine, status.replica, leader, request).await
+                }
+            };
+            let name: String = view.group_name(volume.group);
+            if may_go && let Err(problem) = replicas::drop(engine, disk, &name, volume.group, status.replica).await {
+                tracing::debug!(group = name, problem, "a former replica is not dropped yet");
+            }
+        }
+        true
+    }
+}
+
+impl DonorDriver {
+    /// Returns whether a verification was asked for, and is complete.
+    async fn offer(
+        &mut self,
+        engine: &Arc<Engine>,
+        donor: ReplicaId,
+        leader: Member,
+        request: api::OfferDonorRequest,
+    ) -> bool {
+        let verifies: bool = request.verify;
+        let is_fresh = |(to, at): &(ReplicaId, Instant)| *to == leader.replica && at.elapsed() < OFFER_PAUSE;
+        if !verifies && self.offered.get(&donor).is_some_and(is_fresh) {
+            return false;
+        }
+        match send(engine, leader, request).await {
+            Ok(reply) => {
+                if self.offered.insert(donor, (leader.replica, Instant::now())).is_none() {
+                    tracing::info!(replica = %donor, "a former replica is kept, to supply corrupt blocks");
+                }
+                reply.verified
+            }
+            // An earlier release cannot use a donor, and its upgrade waits for the rebuild.
+            Err(status) if status.code() == Code::Unimplemented => verifies,
+            Err(status) => {
+                tracing::debug!(replica = %donor, %status, "the volume's leader has not taken a donor");
+                false
+            }
+        }
+    }
+}
+
+/// Fences the donors on this engine's disks, and returns them.
+async fn fence_all<'a>(engine: &Engine, view: &'a Catalogue) -> Vec<(DiskId, &'a VolumeRecord, GroupStatus)> {
+    let serving: Vec<DiskId> = engine.disks.serving().iter().map(|(disk, _)| *disk).collect();
+    let former = serving.iter().flat_map(|disk| view.removed_from(*disk));
+    let groups: BTreeSet<GroupId> = former.map(|(group, _)| group).collect();
+    let mut found: Vec<(DiskId, &VolumeRecord, GroupStatus)> = Vec::new();
+    if groups.is_empty() {
+        return found;
+    }
+    for (disk, statuses) in survey::groups_by_disk(engine, Some(&groups)).await {
+        let present: BTreeSet<(GroupId, ReplicaId)> =
+            statuses.iter().map(|own| (own.spec.group, own.replica)).collect();
+        let donating: BTreeSet<ReplicaId> = duties::of_former(view, disk, &present)
+            .filter_map(|(duty, _, replica)| (duty == Duty::Donate).then_some(replica))
+            .collect();
+        for status in statuses.into_iter().filter(|own| donating.contains(&own.replica)) {
+            if engine.disks.is_unresponsive(disk) {
+                break;
+            }
+            if let Err(status) = repairs::ask_core(engine, (disk, status.spec.group), RepairStep::Fence).await {
+                tracing::debug!(%disk, %status, "a former replica is not fenced yet");
+            }
+            found.extend(
+                view.volumes
+                    .get(&status.spec.group)
+                    .map(|volume| (disk, volume, status)),
+            );
+        }
+    }
+    found
+}
+
+/// The donors whose disks the planner needs. One of an earlier release cannot tell, and expects that `all` are dropped.
+async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+    let request: Request<api::GetHealthRequest> = Request::new(api::GetHealthRequest::default());
+    let asked = async {
+        on_leader!(engine, request, get_health, |engine, _request| async move {
+            let obstacles: api::ReplicaIds = convert::obstacles(engine.planning.planner.lock().await.findings());
+            Ok(api::Health {
+                obstacles: Some(obstacles),
+                ..api::Health::default()
+            })
+        })
+    };
+    let Ok(Ok(health)) = timeout(PATIENCE, asked).await else {
+        return BTreeSet::new();
+    };
+    let told: Option<api::ReplicaIds> = health.into_inner().obstacles;
+    told.map_or(all, |told| told.ids.into_iter().map(ReplicaId).collect())
+}
+
+async fn send(
+    engine: &Arc<Engine>,
+    leader: Member,
+    request: api::OfferDonorRequest,
+) -> Result<api::OfferDonorReply, Status> {
+    if leader.node == engine.node() {
+        return repairs::take_offer(engine, &request).await;
+    }
+    let view: Arc<Catalogue> = engine.meta.view();
+    let node = view.nodes.get(&leader.node);
+    let node = node.ok_or_else(|| Status::unavailable("its node has left the cluster"))?;
+    let mut client = engine.channels.client(&node.control_address)?;
+    timeout(PATIENCE, client.offer_donor(request))
+        .await
+        .map_err(|_| Status::deadline_exceeded("no answer in time"))?
+        .map(Response::into_inner)
+}
