@@ -133,6 +133,7 @@ async fn run_volume(context: &Context, global: &GlobalArgs, command: &VolumeComm
         VolumeCommand::Limit(args) => volume::limit(context, args).await,
         VolumeCommand::Replicas(args) => replicas::set(context, args).await,
         VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
+        VolumeCommand::Repair(args) => backup::repair(global, args),
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
         VolumeCommand::Undelete(args) => bin::undelete(context, args, false).await,
         VolumeCommand::Set(args) => terms::set(context, args).await,

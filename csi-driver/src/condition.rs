@@ -10,8 +10,21 @@ use crate::protocol::csi::{VolumeHealth, VolumeHealthErrorType};
 pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
     VolumeHealth {
         volume_id: volume.name.clone(),
-        health_statuses: problem(volume).into_iter().collect(),
+        health_statuses: problem(volume).into_iter().chain(loss(volume)).collect(),
     }
+}
+
+/// What only a snapshot has lost is nothing to a pod.
+fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
+    let lost: &api::LostBlocks = volume.lost.as_ref()?;
+    (lost.volume_bytes > 0 || lost.truncated).then(|| VolumeHealthEntry {
+        status: VolumeHealthErrorType::DataLoss.into(),
+        reason: "BlocksLost".to_owned(),
+        message: format!(
+            "it has blocks that are corrupt on every replica, and reads of them fail; `cairn volume show {}` lists them",
+            volume.name
+        ),
+    })
 }
 
 fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
@@ -38,6 +51,23 @@ fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loss_is_told_while_the_volume_itself_has_it() {
+        let told = |volume_bytes: u64| {
+            let volume: api::Volume = api::Volume {
+                health: "healthy".to_owned(),
+                lost: Some(api::LostBlocks {
+                    volume_bytes,
+                    ..api::LostBlocks::default()
+                }),
+                ..api::Volume::default()
+            };
+            Vec::from_iter(of(&volume).health_statuses.iter().map(VolumeHealthEntry::status))
+        };
+        assert_eq!(told(4096), [VolumeHealthErrorType::DataLoss]);
+        assert_eq!(told(0), []);
+    }
 
     #[test]
     fn only_what_is_wrong_is_told() {

@@ -30,6 +30,7 @@ pub mod ports;
 pub mod previous;
 pub mod procfs;
 pub mod prometheus;
+pub mod rot;
 pub mod s3;
 pub mod samples;
 pub mod schema;

@@ -13,10 +13,10 @@ groups:
         labels: {"severity":"critical"}
         annotations: {"description":"The whole cluster. `cairn runbook NoMajority` says what to do.","summary":"The meta group has no leader: nothing can be created, changed, deleted or repaired."}
       - alert: "CairnBlocksLost"
-        expr: "increase(cairn_blocks_unrepairable_total[1h]) > 0"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_lost_bytes > 0"
         for: "0m"
         labels: {"severity":"critical"}
-        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook BlocksLost` says what to do.","summary":"A block is corrupt, and no reachable replica has an intact copy."}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook BlocksLost` says what to do.","summary":"A volume or its snapshots have lost blocks: they are corrupt, and no reachable replica has an intact copy."}
       - alert: "CairnDiskFailed"
         expr: "cairn_disk_up == 0"
         for: "5m"

@@ -88,7 +88,9 @@ pub enum DiskCommand {
     ///
     /// Engines scrub automatically, once a day or as often as their `scrub_rate` allows. Without a disk, the command
     /// shows the progress of all disks. With a disk, it starts a pass now, or changes the rate of the running pass.
-    /// Volumes stay online. A block that fails its checksum is fetched from another replica and rewritten.
+    /// Volumes stay online. A block that fails its checksum is fetched from another replica and rewritten. If no
+    /// replica has it, the block is lost: the command names its volume and exits with 1, when it waits for the pass
+    /// or shows all disks.
     ///
     /// Name a disk by its id, a prefix of its id, or NODE:PATH.
     #[command(after_help = "Examples:

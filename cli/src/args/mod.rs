@@ -45,7 +45,7 @@ pub use undo::{BinCommand, ProtectArgs, RevertArgs, UndeleteArgs, UndeleteClaims
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
     AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, ExportArgs, LimitArgs, LimitFlags, MoveArgs,
-    NameArgs, ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeSalvageArgs,
+    NameArgs, ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeRepairArgs, VolumeSalvageArgs,
 };
 pub use watch::{AuditArgs, DashboardArgs, ReportArgs};
 

@@ -2,8 +2,10 @@
 
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
+use cairn_backup::BackupPath;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::backup::ChoiceArgs;
 use super::tenant::{SetArgs, TermsFlags};
 use super::undo::{ProtectArgs, RevertArgs, UndeleteArgs};
 use super::{RewrapArgs, parse_size};
@@ -97,6 +99,15 @@ pub enum VolumeCommand {
   cairn volume salvage data                          say what may be lost, and ask
   cairn volume salvage data --from node-c --yes")]
     Salvage(VolumeSalvageArgs),
+    /// Repair a volume's lost blocks from a backup, while the volume stays in use
+    ///
+    /// Only the ranges that `cairn volume show` lists as lost are read from the backup. A block is taken only if it matches
+    /// the checksum that the volume has stored, so a backup of another time changes nothing. Snapshots are repaired too.
+    /// The command exits with 1 if anything is still lost.
+    #[command(after_help = "Examples:
+  cairn volume repair data --from offsite/data            from its newest backup
+  cairn volume repair data --from offsite/data@monday")]
+    Repair(VolumeRepairArgs),
     /// Delete a volume; it stays in the bin for three days, unless it is encrypted or has another setting
     #[command(after_help = "Examples:
   cairn volume delete data
@@ -333,6 +344,19 @@ pub struct VolumeSalvageArgs {
     /// Accept the loss without being asked
     #[arg(long)]
     pub yes: bool,
+}
+
+/// Arguments of `cairn volume repair`.
+#[derive(Args, Debug, Clone)]
+pub struct VolumeRepairArgs {
+    /// The volume
+    pub name: String,
+    /// The backup, as TARGET/VOLUME[@NAME]; without a name, the newest
+    #[arg(long, value_name = "BACKUP")]
+    pub from: BackupPath,
+    /// Which backups are meant.
+    #[command(flatten)]
+    pub choice: ChoiceArgs,
 }
 
 /// Arguments of `cairn volume replicas`.

@@ -1,6 +1,7 @@
 //! `cairn disk scrub`: starts a scrub, shows its progress, and optionally waits for it to finish.
 
 use cairn_api::control::{self, ScrubAction};
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_client::Pauses;
 use tonic::Response;
 
@@ -15,7 +16,10 @@ use crate::views::{ClusterView, ScrubListView, ScrubView};
 /// `cairn disk scrub`.
 pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), CliError> {
     let Some(disk) = &args.disk else {
-        return context.output.show(&list(context).await?);
+        let all: ScrubListView = list(context).await?;
+        context.output.show(&all)?;
+        // What was repaired or overwritten since the last pass is no reason to fail for days.
+        return refuse_losses(all.disks.iter().filter(|view| !view.lost_volumes.is_empty()));
     };
     let request = control::ScrubDiskRequest {
         disk_id: disk::resolve(context, disk).await?,
@@ -30,7 +34,36 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
     if args.wait {
         view = wait(context, view).await?;
     }
-    context.output.show(&ScrubListView { disks: vec![view] })
+    let one: ScrubListView = ScrubListView { disks: vec![view] };
+    context.output.show(&one)?;
+    refuse_losses(one.disks.iter().filter(|_| args.wait))
+}
+
+/// Fails if the last pass of any of these disks has found blocks that it could not repair.
+fn refuse_losses<'a>(disks: impl Iterator<Item = &'a ScrubView>) -> Result<(), CliError> {
+    let loss = |view: &ScrubView| {
+        let blocks: u64 = view
+            .last
+            .as_ref()
+            .map(|pass| pass.unrepairable)
+            .filter(|blocks| *blocks > 0)?;
+        let names: String = Vec::from_iter(view.lost_volumes.iter().map(|name| format!("'{name}'"))).join(", ");
+        let whose: String = match view.lost_volumes.len() {
+            0 => String::new(),
+            1 => format!(", of volume {names}"),
+            _ => format!(", of volumes {names}"),
+        };
+        let lost: ByteSize = ByteSize(blocks * BLOCK_BYTES);
+        Some(format!("disk {}:{} has lost {lost}{whose}", view.node, view.path))
+    };
+    let losses: Vec<String> = disks.filter_map(loss).collect();
+    if losses.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::failed(
+        losses.join("; "),
+        "`cairn volume show VOLUME` lists the ranges, and `cairn runbook BlocksLost` says what to do",
+    ))
 }
 
 /// How far every disk is; what is said of those that do not answer goes to stderr.

@@ -10,10 +10,11 @@ use crate::health::look::ClusterState;
 use crate::views::{DiskView, NodeView, ProblemView, VolumeView, count, span};
 
 const DAY_S: u64 = 86_400;
-/// These four are those of the alerts.
+/// These three are those of the alerts.
 const ENDS_WITHIN_S: i64 = 7 * 86_400;
 const FULL_WITHIN_S: u64 = 5 * DAY_S;
 const FULL_FROM_PERCENT: u64 = 60;
+/// An engine of an earlier release tells only when it has last met a lost block.
 const LOST_WITHIN_S: u64 = 3600;
 /// Volumes that a sentence names.
 const NAMED_MAX: usize = 3;
@@ -56,30 +57,19 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         "VolumesUnavailable",
         ["is unavailable", "are unavailable"],
     );
+    volumes(
+        &mut found,
+        look,
+        |volume| volume.lost.is_some(),
+        "BlocksLost",
+        ["has lost blocks", "have lost blocks"],
+    );
     if look.cluster.meta_leader.is_none() {
         let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
         found.add("NoMajority", sentence.to_owned(), &[]);
     }
     rebuilds(&mut found, look);
-    for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
-        if !node.reachable {
-            found.add("EngineSilent", silence(look, node), &[]);
-        } else if look.health_of(node).is_some_and(|health| health.isolated_ms > 0) {
-            let sentence: String = format!(
-                "Node {} answers, but is unreachable on the replication network",
-                node.name
-            );
-            found.add("EngineSilent", sentence, &[]);
-        }
-        // One that is given up is being dealt with, and its volumes tell the rest.
-        for one in node
-            .disks
-            .iter()
-            .filter(|disk| disk.given_up.as_ref().is_none_or(|it| !it.done))
-        {
-            disk(&mut found, one, look.disks.get(&one.disk_id));
-        }
-    }
+    nodes(&mut found, look);
     volumes(
         &mut found,
         look,
@@ -112,6 +102,28 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     }
     found.0.sort_by_key(|problem| problem.severity);
     found.0
+}
+
+fn nodes(found: &mut Found, look: &ClusterState) {
+    for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
+        if !node.reachable {
+            found.add("EngineSilent", silence(look, node), &[]);
+        } else if look.health_of(node).is_some_and(|health| health.isolated_ms > 0) {
+            let sentence: String = format!(
+                "Node {} answers, but is unreachable on the replication network",
+                node.name
+            );
+            found.add("EngineSilent", sentence, &[]);
+        }
+        // One that is given up is being dealt with, and its volumes tell the rest.
+        for one in node
+            .disks
+            .iter()
+            .filter(|disk| disk.given_up.as_ref().is_none_or(|it| !it.done))
+        {
+            disk(found, one, look.disks.get(&one.disk_id));
+        }
+    }
 }
 
 fn volumes(found: &mut Found, look: &ClusterState, is_meant: fn(&VolumeView) -> bool, id: &str, verb: [&str; 2]) {
@@ -230,7 +242,10 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
             &format!("needs {shortfall} more memory for its block maps"),
         );
     }
-    if let Some(ago) = activity.lost_s_ago.filter(|ago| *ago < LOST_WITHIN_S) {
+    if let Some(ago) = activity
+        .lost_s_ago
+        .filter(|ago| *ago < LOST_WITHIN_S && !activity.lists_lost_blocks)
+    {
         add(
             "BlocksLost",
             &format!("has lost a block that no other replica had, {} ago", span(ago)),
@@ -357,6 +372,31 @@ mod tests {
     }
 
     #[test]
+    fn a_loss_is_a_problem_exactly_while_its_volume_lists_it() {
+        let status: api::ClusterStatus = api::ClusterStatus {
+            meta_leader: "a".to_owned(),
+            volumes: vec![api::Volume {
+                name: "v".to_owned(),
+                lost: Some(api::LostBlocks::default()),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let all: Vec<ProblemView> =
+            ClusterState::new(&status, api::Health::default(), api::Activity::default()).problems;
+        assert_eq!(
+            (all[0].id, all[0].command.as_str()),
+            ("BlocksLost", "cairn volume show v")
+        );
+        let repaired: DiskActivity = DiskActivity {
+            lost_s_ago: Some(1),
+            lists_lost_blocks: true,
+            ..Default::default()
+        };
+        assert_eq!(found("ok", repaired, EngineActivity::default()), []);
+    }
+
+    #[test]
     fn what_is_past_or_far_away_is_no_problem() {
         let disk = DiskActivity {
             damaged_s_ago: Some(DAY_S),
@@ -394,7 +434,7 @@ mod tests {
             Vec::from_iter(all.iter().map(|problem| problem.id)).join(" "),
             "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon MapMemoryLow BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
         );
-        assert_eq!(all[1].command, "cairn disk scrub d1 --wait");
+        assert_eq!(all[6].command, "cairn disk scrub d1 --wait");
         assert!(all[2].command.contains(" engine/a "), "{}", all[2].command);
     }
 }

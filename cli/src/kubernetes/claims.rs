@@ -24,6 +24,7 @@ fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
         Command::Volume(V::Limit(args)) => vec![&mut args.name],
         Command::Volume(V::Replicas(args)) => vec![&mut args.name],
         Command::Volume(V::Salvage(args)) => vec![&mut args.name],
+        Command::Volume(V::Repair(args)) => vec![&mut args.name],
         Command::Volume(V::Delete(args)) => vec![&mut args.name],
         Command::Volume(V::Detach(args)) => vec![&mut args.name],
         Command::Volume(V::Attach(args)) => vec![&mut args.name],

@@ -31,6 +31,9 @@ pub struct ScrubView {
     pub last_ended_s_ago: Option<u64>,
     /// When the next pass begins by itself.
     pub next_in_s: Option<u64>,
+    /// The volumes whose replicas on this disk still have lost blocks after that pass.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_volumes: Vec<String>,
 }
 
 /// A pass: what was read, and what was noticed on the disk meanwhile.
@@ -68,6 +71,7 @@ impl ScrubView {
             last: scrub.last.as_ref().map(ScrubPassView::new),
             last_ended_s_ago: scrub.last.as_ref().map(|_| scrub.last_ended_s_ago),
             next_in_s: scrub.next_in_s,
+            lost_volumes: scrub.lost_volumes.clone(),
         }
     }
 

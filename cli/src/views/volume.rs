@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::key::EncryptionView;
 use super::replica_state::ReplicaState;
 use super::table::{Column, layout, properties};
-use super::{RebuildView, View, non_empty, or_nothing, printable, size};
+use super::{LostView, RebuildView, View, non_empty, or_nothing, printable, size};
 
 /// Node names by node id.
 pub type NodeNames = BTreeMap<String, String>;
@@ -41,6 +41,9 @@ pub struct VolumeView {
     pub state: String,
     /// `healthy`, `degraded`, `unavailable`, `creating` or `deleting`.
     pub health: String,
+    /// Its lost blocks, as its leader lists them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<LostView>,
     /// The node whose replica leads, if one is known.
     pub leader: Option<String>,
     /// The node that writes, if one does.
@@ -104,6 +107,9 @@ pub struct OriginView {
     pub backup: bool,
     /// Whether it needs that no more.
     pub whole: bool,
+    /// A salvage has lost what it still needs of that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
     /// So much of it was its source's.
     pub size_bytes: u64,
     /// How much of that is its own by now; absent while no leader answers.
@@ -120,6 +126,7 @@ impl OriginView {
             name: origin.name.clone(),
             backup: !origin.backup.is_empty(),
             whole: origin.whole,
+            lost: origin.lost,
             size_bytes: origin.size_bytes,
             filled_bytes: (origin.whole || has_leader).then_some(origin.filled_bytes),
         }
@@ -131,6 +138,7 @@ impl OriginView {
         match self.filled_bytes {
             _ if self.is_asleep => "asleep until it is used".to_owned(),
             _ if self.whole => format!("fully {done}"),
+            _ if self.lost => "which a salvage has lost before this clone was flattened".to_owned(),
             Some(filled) => format!("{} % {done}", percent(filled, self.size_bytes)),
             None => format!("not fully {done}"),
         }
@@ -247,6 +255,7 @@ impl VolumeView {
             limits: LimitsView::new(volume.limits.as_ref()),
             state: state.to_owned(),
             health: volume.health.clone(),
+            lost: volume.lost.as_ref().map(LostView::new),
             leader: non_empty(&volume.leader),
             attached_to: non_empty(&volume.attached_to),
             bin_s: volume.bin_s,
@@ -444,6 +453,7 @@ impl View for VolumeView {
                 },
             ),
         ];
+        pairs.extend(self.lost.as_ref().map(|lost| ("Lost blocks", lost.summary())));
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
         pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
         pairs.extend(self.terms.pairs());
@@ -466,7 +476,18 @@ impl View for VolumeView {
             pairs.push(("Encryption", encryption.cipher.clone()));
             pairs.push(("Master key", encryption.master()));
         }
-        let head = properties(&pairs);
+        let lost: String = self.lost.as_ref().map_or_else(String::new, |lost| {
+            format!(
+                "\n\n{}\n\nReads of these ranges fail. `cairn runbook BlocksLost` says what to do.",
+                lost.table()
+            )
+        });
+        format!("{}\n\n{}{lost}", properties(&pairs), self.replica_table())
+    }
+}
+
+impl VolumeView {
+    fn replica_table(&self) -> String {
         let columns = [
             Column::Number("REPLICA"),
             Column::Words("NODE"),
@@ -481,7 +502,7 @@ impl View for VolumeView {
         let replicas = || self.replicas.iter().chain(&self.joining);
         let rows = replicas().map(|replica| replica.row(self)).collect();
         let problems: String = replicas().filter_map(ReplicaView::problem).collect();
-        format!("{head}\n\n{}{problems}", layout(&columns, rows))
+        format!("{}{problems}", layout(&columns, rows))
     }
 }
 

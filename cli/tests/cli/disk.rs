@@ -264,7 +264,9 @@ fn scrub_shows_every_disk_and_sees_one_through() {
     assert_eq!(begun["disks"][0]["bytes_per_s"], 64 << 20);
     assert_eq!(begun["disks"][0]["running"]["bytes"], 0);
     assert_eq!(begun["disks"][0]["expected_bytes"], 2 << 20);
-    let seen = run(&format!("disk scrub disk-1 --wait --engine {}", fake.address)).ok();
+    let ran: Ran = run(&format!("disk scrub disk-1 --wait --engine {}", fake.address));
+    assert!(ran.code == 1 && ran.stderr.contains("has lost 4 KiB"), "{ran:?}");
+    let seen: String = ran.stdout;
     let row = seen.lines().nth(1).unwrap();
     assert!(row.contains("2 MiB") && row.ends_with("2         1     1"), "{seen}");
     let stopped = run(&format!("-o json disk scrub disk-1 --stop --engine {}", fake.address)).json();

@@ -110,6 +110,12 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
             "VolumesUnavailable",
             "its volume has no quorum, or does not answer: I/O waits",
         ),
+        _ if volume.lost.is_some() => Finding::new(
+            "Healthy",
+            State::Bad,
+            "BlocksLost",
+            "its volume or a snapshot has blocks that are corrupt on every replica: reads of them fail",
+        ),
         "degraded" => Finding::new(
             "Healthy",
             State::Bad,
@@ -153,6 +159,22 @@ mod tests {
                 .all(|name| name.starts_with("volume-") && object_name(name) == *name)
         );
         assert_eq!(std::collections::BTreeSet::from(names).len(), 4);
+    }
+
+    #[test]
+    fn lost_blocks_are_told_before_a_missing_replica() {
+        let reason = |health: &str, lost: Option<api::LostBlocks>| {
+            let volume: Volume = Volume {
+                health: health.to_owned(),
+                lost,
+                ..Volume::default()
+            };
+            healthy(&volume).reason
+        };
+        for health in ["healthy", "degraded"] {
+            assert_eq!(reason(health, Some(api::LostBlocks::default())), "BlocksLost");
+        }
+        assert_eq!(reason("healthy", None), "Healthy");
     }
 
     #[test]

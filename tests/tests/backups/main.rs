@@ -16,6 +16,7 @@ mod overlap;
 mod protocol;
 mod records;
 mod refusals;
+mod repair;
 mod salvage;
 mod sharing;
 mod sites;

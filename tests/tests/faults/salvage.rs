@@ -42,7 +42,7 @@ fn nodes_of(volume: &Value) -> Vec<&str> {
     nodes
 }
 
-fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
+pub(crate) fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
     wait::until(&format!("the meta group has {count} members"), PATIENCE, || {
         let status: String = cluster.run(&["cluster", "status"])?.stdout;
         ensure!(status.matches(" member ").count() == count, "{status}");

@@ -47,7 +47,7 @@ fn rows(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<V
 }
 
 /// Where backups of several volumes match, this takes that of the volume that has the name now, and says so.
-fn find(
+pub(super) fn find(
     job: &Job<'_>,
     repository: &Repository,
     path: &BackupPath,

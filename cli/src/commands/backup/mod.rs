@@ -7,11 +7,12 @@ mod delete;
 mod inspect;
 mod job;
 mod known;
+mod repair;
 mod restore;
 mod sleep;
 mod targets;
 
-use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand};
+use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand, VolumeRepairArgs};
 use crate::error::CliError;
 use job::Job;
 
@@ -89,4 +90,8 @@ pub(crate) fn sleep(global: &GlobalArgs, name: &str, target: Option<&str>) -> Re
 
 pub(crate) fn wake(global: &GlobalArgs, name: &str) -> Result<(), CliError> {
     as_worker(global, |job| sleep::wake(job, name))
+}
+
+pub(crate) fn repair(global: &GlobalArgs, args: &VolumeRepairArgs) -> Result<(), CliError> {
+    as_worker(global, |job| repair::repair(job, args))
 }

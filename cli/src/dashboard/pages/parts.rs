@@ -111,7 +111,10 @@ pub(super) fn health_tone(health: &str) -> &'static str {
 }
 
 pub(super) fn health(volume: &VolumeView) -> Markup {
-    badge(health_tone(&volume.health), &volume.health)
+    html! {
+        (badge(health_tone(&volume.health), &volume.health))
+        @if volume.lost.is_some() { " " (badge("critical solid", "lost blocks")) }
+    }
 }
 
 pub(super) fn disk_state(disk: &DiskView) -> Markup {

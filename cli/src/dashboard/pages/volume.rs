@@ -10,7 +10,7 @@ use super::parts::{bar, figure, health, latency, link, mean, or_nothing, rate, t
 use super::{Page, Scene, backups, load, replicas, slowness};
 use crate::error::CliError;
 use crate::health::look;
-use crate::views::{VolumeView, count, size, span};
+use crate::views::{LostView, VolumeView, count, size, span};
 
 const SNAPSHOTS: usize = 20;
 
@@ -39,6 +39,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             }
         }
         p .lead { (summary(volume)) }
+        @if let Some(lost) = &volume.lost { (losses(scene, lost)) }
         @if !causes.is_empty() {
             section class={ "card " (if volume.health == "unavailable" { "critical" } else { "warning" }) } {
                 h2 { "Performance bottlenecks" }
@@ -79,6 +80,28 @@ fn summary(volume: &VolumeView) -> String {
         volume.claim.as_ref().map(|_| volume.name.clone()),
     ];
     Vec::from_iter(parts.into_iter().flatten()).join(" · ")
+}
+
+/// The list of all volumes, which pages are made from, has only the first ranges of each.
+fn losses(scene: &Scene<'_>, lost: &LostView) -> Markup {
+    let shown_bytes: u64 = lost.ranges.iter().map(|range| range.length_bytes).sum();
+    html! {
+        section .card .critical {
+            h2 { "Lost blocks" }
+            p { b { (lost.summary()) } ". No replica has an intact copy, so reads of these ranges fail." }
+            table {
+                caption .unseen { (count(lost.ranges.len(), "lost range")) }
+                thead { tr { th .number scope="col" { "At byte" } th .number scope="col" { "Length" } th scope="col" { "In" } } }
+                tbody {
+                    @for range in &lost.ranges {
+                        tr { td .number { (range.offset_bytes) } td .number { (ByteSize(range.length_bytes)) } td { (range.places()) } }
+                    }
+                }
+            }
+            @if shown_bytes < lost.bytes { p .quiet { "There are more: " code { "cairn volume show" } " lists them." } }
+            (scene.command("cairn runbook BlocksLost"))
+        }
+    }
 }
 
 fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {

@@ -77,7 +77,9 @@ pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
     }
     let component: &str = if matches!(
         cli.command,
-        Command::Backup(_) | Command::Copy(_) | Command::Volume(VolumeCommand::Sleep { .. } | VolumeCommand::Wake(_))
+        Command::Backup(_)
+            | Command::Copy(_)
+            | Command::Volume(VolumeCommand::Sleep { .. } | VolumeCommand::Wake(_) | VolumeCommand::Repair(_))
     ) {
         "backup"
     } else {

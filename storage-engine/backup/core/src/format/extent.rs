@@ -8,7 +8,7 @@ use super::names::{Id, ObjectId};
 pub const BLOCK_BYTES: u64 = 4096;
 pub(crate) const BLOCK: usize = 4096;
 /// Blocks of a chunk, and the most of a frame: 256 KiB.
-pub(crate) const CHUNK_BLOCKS: u64 = 64;
+pub const CHUNK_BLOCKS: u64 = 64;
 const EXTENT_BYTES: usize = 54;
 
 /// A keyed hash of content.

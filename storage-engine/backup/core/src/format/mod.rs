@@ -6,8 +6,8 @@ mod names;
 mod origin;
 mod records;
 
-pub(crate) use extent::{BLOCK, CHUNK_BLOCKS, Extent, Frame, Hash, Place, is_zero, runs};
-pub use extent::{BLOCK_BYTES, Run};
+pub(crate) use extent::{BLOCK, Extent, Frame, Hash, Place, is_zero, runs};
+pub use extent::{BLOCK_BYTES, CHUNK_BLOCKS, Run};
 pub(crate) use keys::{Cipher, Header};
 pub use keys::{Digest, RecoveryKey, RepositoryKey};
 pub(crate) use names::ObjectId;

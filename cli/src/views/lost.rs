@@ -1,0 +1,178 @@
+//! A volume's lost blocks, and what a repair has made of them.
+
+use cairn_api::control;
+use cairn_api::units::ByteSize;
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{View, count};
+
+/// The rows of a table, and the snapshots of a row. JSON has all of them.
+const ROWS_MAX: usize = 20;
+const NAMED_MAX: usize = 3;
+
+/// Blocks that are corrupt, and that no replica could supply.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct LostView {
+    /// In the volume and its snapshots together.
+    pub bytes: u64,
+    /// Of those, in the volume's present content.
+    pub volume_bytes: u64,
+    /// More are lost than the disk can list.
+    pub truncated: bool,
+    /// By offset. A list of volumes has only the first ones.
+    pub ranges: Vec<LostRangeView>,
+}
+
+/// Consecutive lost blocks.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct LostRangeView {
+    /// From the start of the volume.
+    pub offset_bytes: u64,
+    /// A multiple of 4096.
+    pub length_bytes: u64,
+    /// Whether the volume's present content has them.
+    pub in_volume: bool,
+    /// The snapshots that have them, oldest first.
+    pub snapshots: Vec<String>,
+}
+
+impl LostView {
+    pub(crate) fn new(lost: &control::LostBlocks) -> Self {
+        let mut snapshots: Vec<(&u64, &String)> = lost.snapshots.iter().collect();
+        snapshots.sort_unstable();
+        let range = |range: &control::LostRange| LostRangeView {
+            offset_bytes: range.offset_bytes,
+            length_bytes: range.length_bytes,
+            in_volume: range.in_volume,
+            snapshots: snapshots
+                .iter()
+                .filter(|(index, _)| (range.oldest_index..=range.newest_index).contains(index))
+                .map(|(_, name)| (*name).clone())
+                .collect(),
+        };
+        Self {
+            bytes: lost.bytes,
+            volume_bytes: lost.volume_bytes,
+            truncated: lost.truncated,
+            ranges: lost.ranges.iter().map(range).collect(),
+        }
+    }
+
+    /// How much is lost, and where, in a few words.
+    pub(crate) fn summary(&self) -> String {
+        let more: &str = if self.truncated { "more than " } else { "" };
+        let place: String = match self.volume_bytes {
+            bytes if bytes == self.bytes => String::new(),
+            0 => ", only in snapshots".to_owned(),
+            bytes => format!(
+                ", of which {} only in snapshots",
+                ByteSize(self.bytes.saturating_sub(bytes))
+            ),
+        };
+        format!("{more}{}{place}", ByteSize(self.bytes))
+    }
+
+    /// The first ranges. Offsets are exact, for the tools that find a file by them.
+    pub(super) fn table(&self) -> String {
+        let columns: [Column; 3] = [
+            Column::Number("LOST AT BYTE"),
+            Column::Number("LENGTH"),
+            Column::Words("IN"),
+        ];
+        let row = |range: &LostRangeView| {
+            vec![
+                range.offset_bytes.to_string(),
+                ByteSize(range.length_bytes).to_string(),
+                range.places(),
+            ]
+        };
+        let table: String = layout(&columns, self.ranges.iter().take(ROWS_MAX).map(row).collect());
+        match self.ranges.len().saturating_sub(ROWS_MAX) {
+            0 => table,
+            more => format!("{table}\nand {}: -o json lists all", count(more, "more range")),
+        }
+    }
+}
+
+impl LostRangeView {
+    /// What has the range, in a few words.
+    pub(crate) fn places(&self) -> String {
+        let snapshots = self.snapshots.iter().take(NAMED_MAX).map(|name| format!("@{name}"));
+        let mut places: Vec<String> = self.in_volume.then(|| "the volume".to_owned()).into_iter().collect();
+        places.extend(snapshots);
+        if self.snapshots.len() > NAMED_MAX {
+            places.push(count(self.snapshots.len() - NAMED_MAX, "more snapshot"));
+        }
+        if places.is_empty() {
+            return "recovery points or deleted snapshots".to_owned();
+        }
+        places.join(", ")
+    }
+}
+
+/// The result of `cairn volume repair`.
+#[derive(Serialize, Debug)]
+pub struct RepairView {
+    /// The volume.
+    pub volume: String,
+    /// `TARGET/VOLUME@NAME`.
+    pub backup: String,
+    /// What the backup had intact, and the volume's leader has taken.
+    pub repaired_bytes: u64,
+    /// What is still lost.
+    pub lost: Option<LostView>,
+}
+
+impl View for RepairView {
+    fn table(&self) -> String {
+        let (volume, backup): (&str, &str) = (&self.volume, &self.backup);
+        let done: String = format!(
+            "Repaired {} of volume '{volume}' from {backup}.",
+            ByteSize(self.repaired_bytes)
+        );
+        match &self.lost {
+            None if self.repaired_bytes == 0 => format!("Volume '{volume}' has no lost blocks."),
+            None => format!("{done} Nothing is lost any more."),
+            Some(lost) => format!("{done} Still lost: {}.\n\n{}", lost.summary(), lost.table()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_range_names_exactly_what_has_it() {
+        let range = |block: u64, in_volume: bool, oldest_index: u64, newest_index: u64| control::LostRange {
+            offset_bytes: block * 4096,
+            length_bytes: 4096,
+            in_volume,
+            oldest_index,
+            newest_index,
+        };
+        let view: LostView = LostView::new(&control::LostBlocks {
+            ranges: vec![
+                range(1, true, 0, 0),
+                range(2, true, 9, 9),
+                range(3, false, 5, 9),
+                range(4, false, 7, 7),
+            ],
+            bytes: 16384,
+            volume_bytes: 8192,
+            truncated: false,
+            snapshots: [(9, "a".to_owned()), (5, "b".to_owned())].into(),
+        });
+        assert_eq!(
+            Vec::from_iter(view.ranges.iter().map(LostRangeView::places)),
+            [
+                "the volume",
+                "the volume, @a",
+                "@b, @a",
+                "recovery points or deleted snapshots"
+            ]
+        );
+        assert_eq!(view.summary(), "16 KiB, of which 8 KiB only in snapshots");
+    }
+}

@@ -1,0 +1,104 @@
+//! Repairs a volume's lost blocks from a backup. The engines compare checksums, so any backup may be tried.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_api::control as api;
+use cairn_backup_core::format::{BLOCK_BYTES, CHUNK_BLOCKS, Manifest, Run};
+use cairn_backup_core::{Error, Index, Repository, Result};
+
+use crate::cluster::Cluster;
+
+/// Between two looks at whether the repairs are durable.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// What a repair has achieved.
+#[derive(Debug, Default)]
+pub struct Repaired {
+    /// What the volume's leader has taken.
+    pub bytes: u64,
+    /// What is still lost.
+    pub lost: Option<api::LostBlocks>,
+    /// The objects of the backup that were needed, and could not be read.
+    pub corrupt_objects: BTreeSet<String>,
+}
+
+impl Cluster {
+    /// Offers a volume what the backup has in its lost ranges, and waits until what it took is durable.
+    pub fn repair(&self, repository: &Repository, manifest: &Manifest, name: &str) -> Result<Repaired> {
+        let mut repaired: Repaired = Repaired::default();
+        let Some(before) = self.persist(|| self.losses(name))? else {
+            return Ok(repaired);
+        };
+        let index: Index = Index::default();
+        for (chunk, lost) in by_chunk(&before) {
+            let read: Vec<(Run, Bytes)> = match index.read(repository, manifest, &[chunk]) {
+                Err(Error::Damaged { key, .. }) => {
+                    repaired.corrupt_objects.insert(key);
+                    continue;
+                }
+                read => read?,
+            };
+            let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+                name: name.to_owned(),
+                pieces: pieces(&read, &lost),
+                replica_id: 0,
+            };
+            let reply: api::RepairVolumeReply = self
+                .call(&format!("cannot repair volume '{name}'"), async |client| {
+                    client.repair_volume(request.clone()).await
+                })?;
+            repaired.bytes += reply.repaired_blocks * BLOCK_BYTES;
+        }
+        let (expected_bytes, begun): (u64, Instant) = (before.bytes.saturating_sub(repaired.bytes), Instant::now());
+        loop {
+            repaired.lost = self.persist(|| self.losses(name))?;
+            let left_bytes: u64 = repaired.lost.as_ref().map_or(0, |lost| lost.bytes);
+            if left_bytes <= expected_bytes || begun.elapsed() >= self.engines.timeout() {
+                return Ok(repaired);
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Only a leader lists them, so without one an empty answer means nothing.
+    fn losses(&self, name: &str) -> Result<Option<api::LostBlocks>> {
+        let volume: api::Volume = self.volume_once(name)?;
+        if volume.leader.is_empty() {
+            return Err(Error::Unavailable(format!("volume '{name}' has no leader")));
+        }
+        Ok(volume.lost)
+    }
+}
+
+/// The lost blocks of each chunk.
+fn by_chunk(lost: &api::LostBlocks) -> BTreeMap<u64, BTreeSet<u64>> {
+    let mut chunks: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+    for range in &lost.ranges {
+        let first: u64 = range.offset_bytes / BLOCK_BYTES;
+        for block in first..first + range.length_bytes / BLOCK_BYTES {
+            chunks.entry(block / CHUNK_BLOCKS).or_default().insert(block);
+        }
+    }
+    chunks
+}
+
+/// The `wanted` blocks of a chunk that was read, in order. Zeros have no data.
+fn pieces(read: &[(Run, Bytes)], wanted: &BTreeSet<u64>) -> Vec<api::RestoredPiece> {
+    let mut pieces: Vec<api::RestoredPiece> = Vec::new();
+    for (run, data) in read {
+        let mut contents = data.chunks(run.bytes() / usize::from(run.blocks));
+        for block in run.block..run.block + u64::from(run.blocks) {
+            let content: &[u8] = contents.next().unwrap_or_default();
+            pieces.extend(wanted.contains(&block).then(|| api::RestoredPiece {
+                block,
+                blocks: 1,
+                data: content.to_vec(),
+            }));
+        }
+    }
+    pieces.sort_unstable_by_key(|piece| piece.block);
+    pieces
+}
