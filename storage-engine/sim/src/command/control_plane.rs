@@ -10,23 +10,23 @@ use crate::args::Arguments;
 /// Each mistake, with a seed that caught it.
 #[cfg(feature = "mutations")]
 const MUTANTS: [(Mutation, u64); 17] = [
-    (Mutation::CancelledWhileSwitching, 15),
-    (Mutation::SwitchUnannounced, 2),
-    (Mutation::NumberLeftUnused, 18),
+    (Mutation::CancelledWhileSwitching, 4),
+    (Mutation::SwitchUnannounced, 4),
+    (Mutation::NumberLeftUnused, 21),
     (Mutation::PermitsAddUp, 1),
     (Mutation::PermitCountsLaggards, 4),
     (Mutation::RetiredWithReplicas, 5),
-    (Mutation::LostWithoutVote, 21),
-    (Mutation::OutageIsLoss, 3),
+    (Mutation::LostWithoutVote, 5),
+    (Mutation::OutageIsLoss, 4),
     (Mutation::ReturnIgnored, 1),
     (Mutation::BalanceOvershoots, 1),
-    (Mutation::DiskRemovedEarly, 4),
+    (Mutation::DiskRemovedEarly, 11),
     (Mutation::NumbersGoOn, 2),
     (Mutation::UnknownTakenForDeleted, 2),
     (Mutation::OldCatalogueTaken, 1),
     (Mutation::OldMembersKept, 1),
     (Mutation::ReturnedUnheard, 6),
-    (Mutation::LatePurgeHits, 8),
+    (Mutation::LatePurgeHits, 19),
 ];
 
 /// Does what was asked for; false if something was violated.
