@@ -42,6 +42,24 @@ fn stopped_after(checkpoints: usize) -> (Cluster, GroupSpec) {
     (cluster, spec)
 }
 
+/// Every free segment of a disk that was filled once holds old frames. They are no reason to search it.
+#[test]
+fn a_start_does_not_read_the_free_space_of_an_old_disk() {
+    let read_at_start = |rounds: usize| -> u64 {
+        let (mut cluster, spec) = stopped_after(rounds);
+        let before: u64 = cluster.nodes[0].disk.bytes_read;
+        cluster.start(0);
+        cluster.await_recovery();
+        let bytes: u64 = cluster.nodes[0].disk.bytes_read - before;
+        cluster.crash(0);
+        assert_whole(&mut cluster, &spec, u8::try_from(rounds).unwrap() + 1);
+        bytes
+    };
+    let (new, old): (u64, u64) = (read_at_start(2), read_at_start(40));
+    println!("a start reads {new} bytes of a new disk and {old} of an old one");
+    assert!(old <= new + (6 << 20), "{old} bytes against {new}");
+}
+
 /// An anchor is on its way when the power fails, and reaches the media when the node serves again. Then the power fails in the middle of
 /// the next checkpoint.
 #[test]

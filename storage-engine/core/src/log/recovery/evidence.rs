@@ -1,4 +1,8 @@
 //! The last phase: searches the disk for proof that the first missing frame was acknowledged.
+//!
+//! The search ends at a segment to which the log never came. A free segment keeps the frames of its last use, so on a disk that was
+//! filled once every free segment has some. Those from before the log's beginning, under an intact header, say no more than cold data
+//! there would, and do not prolong the search. Otherwise a start would read all free space, and fail for any bad sector in it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -242,6 +246,9 @@ impl Evidence {
             }
             match frame::decode(&bytes.slice(place..place + header_bytes)) {
                 Ok(frame) if frame.info.disk == context.disk && frame.info.block == offset / BLOCK_BYTES => {
+                    let is_of_last_use: bool = frame.info.sequence < context.first_sequence
+                        && context.headers.all().contains_key(&stretch.segment);
+                    self.has_found |= !is_of_last_use;
                     if let Some(evidence) = self.saw(stretch.segment, offset, &frame)
                         && !mutated!(context.seeded, DamageTakenForTorn)
                     {
@@ -269,7 +276,6 @@ impl Evidence {
     /// A valid frame of this disk stands beyond the end of the log.
     fn saw(&mut self, segment: u32, offset: u64, frame: &Frame) -> Option<String> {
         let (sequence, info) = (self.trail.at.sequence, &frame.info);
-        self.has_found = true;
         let is_past = info.incarnation < self.trail.at.incarnation;
         self.was_writing |= info.sequence > sequence && !is_past;
         if info.sequence < sequence || is_past {

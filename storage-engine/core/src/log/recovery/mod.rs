@@ -313,6 +313,8 @@ struct Context<'a> {
     disk: DiskId,
     geometry: &'a Geometry,
     headers: &'a Headers,
+    /// The sequence of the log's first frame.
+    first_sequence: u64,
     /// [`LogStart::durable_upto`].
     durable_upto: u64,
     /// [`LogStart::freed`].
@@ -457,6 +459,7 @@ impl Recovery {
                 disk: self.disk,
                 geometry: &self.geometry,
                 headers: &self.headers,
+                first_sequence: self.start.begins.map_or(1, |begins| begins.sequence),
                 durable_upto: self.start.durable_upto,
                 freed: &self.start.freed,
                 seeded: self.seeded,
