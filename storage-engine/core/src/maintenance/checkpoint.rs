@@ -314,6 +314,7 @@ impl Checkpoints {
         shared
             .checkpointed
             .set(self.generation, &under.chunks, under.table.directory.as_ref());
+        shared.checkpointed.freed.clone_from(&under.table.freed);
         self.next_for_index = shared.now.after(INDEX_PAUSE);
         let cut = shared.log.begin_at(under.plan.begins);
         let sequence = shared.log.next_sequence();

@@ -33,6 +33,15 @@ impl BlockMap {
         found
     }
 
+    /// Whether the volume or a snapshot of a user has any of this owner's slots in a range. Others only wait to be merged away.
+    pub(crate) fn is_any_visible(&self, owner: Owner, range: Range<u64>) -> bool {
+        owner == Owner::Head
+            || self.layer(owner).is_some_and(|layer| {
+                let mut spans = layer.spans(owner, range, &self.absent);
+                spans.any(|span| self.snapshots_with(owner, span.piece.birth).is_some())
+            })
+    }
+
     /// The oldest and the newest snapshot of a user in which a slot of this owner and birth is visible.
     pub(crate) fn snapshots_with(&self, owner: Owner, birth: u64) -> Option<(LogIndex, LogIndex)> {
         let last: u64 = match owner {

@@ -46,6 +46,7 @@ struct Reading {
     chunks: Vec<ChunkPlace>,
     sweep: Sweep,
     lost_blocks: LostList,
+    freed: Vec<(u32, u32)>,
     /// What it says of the segments whose headers are not read.
     uses: Vec<Option<SegmentUse>>,
     replay: Replay,
@@ -166,6 +167,7 @@ impl Recovering {
         let last = chunks.first().copied();
         let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
         checkpointed.set(reading.generation, &chunks, reading.sweep.directory.as_ref());
+        checkpointed.freed = reading.freed;
         let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.is_to_replace);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
@@ -239,6 +241,7 @@ impl Reading {
             chunks: loaded.chunks,
             sweep: loaded.sweep,
             lost_blocks: LostList::from_table(&loaded.table.lost),
+            freed: loaded.table.freed.clone(),
             uses,
             replay,
             leaves: BTreeMap::new(),

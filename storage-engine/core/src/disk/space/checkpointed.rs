@@ -9,6 +9,8 @@ use super::head::ChunkPlace;
 pub(crate) struct CheckpointChunks {
     /// Each with the generation of the checkpoint that wrote it, in ascending order.
     pub(crate) chunks: Vec<(u64, ChunkPlace)>,
+    /// The segments that it freed, as ranges: the first and their count. A start searches past them.
+    pub(crate) freed: Vec<(u32, u32)>,
     /// One is damaged, and no checkpoint has begun since.
     pub(crate) is_damaged: bool,
     /// The generation of the last durable checkpoint, of the last one that began, and of the one that somebody waits for.

@@ -338,8 +338,10 @@ impl Scrub {
                 pass.next = shared.now.after(AGAIN_AFTER);
                 return;
             }
-            RepairOutcome::Lost { count, .. } => pass.lost_blocks += count,
-            RepairOutcome::Found(_) => {}
+            RepairOutcome::Lost { count, .. } if batch.stretches.front().is_some_and(|(own, _)| own.is_visible) => {
+                pass.lost_blocks += count;
+            }
+            RepairOutcome::Lost { .. } | RepairOutcome::Found(_) => {}
         }
         if let Some((_, found)) = batch.stretches.front_mut() {
             *found = Found::Whole;

@@ -48,6 +48,8 @@ pub(super) struct ScrubStretch {
     /// The disk's.
     pub(super) block: u64,
     pub(super) crcs: Vec<u32>,
+    /// Whether anybody can still read them, so that their loss counts.
+    pub(super) is_visible: bool,
 }
 
 impl ScrubStretch {
@@ -69,6 +71,7 @@ impl ScrubStretch {
                     lba: Lba(index),
                     block,
                     crcs,
+                    is_visible: true,
                 }));
             }
             for one in state.map().owners().filter(|one| !is_first || *one >= owner) {
@@ -108,6 +111,7 @@ impl ScrubStretch {
                 lba,
                 block: block.0,
                 crcs: crcs.iter().take(blocks_max).copied().collect(),
+                is_visible: map.is_any_visible(owner, lba.0..lba.0 + crcs.len().min(blocks_max) as u64),
             }),
             MapRun::Zeros { .. } | MapRun::Trimmed { .. } | MapRun::Hole { .. } => None,
         })

@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_format::frame;
 use cairn_format::segment::SegmentHeader;
 use cairn_format::superblock::Geometry;
 
@@ -30,6 +31,8 @@ pub(super) struct UnusedScrub {
     /// The segment whose header is next; `None` after the last.
     next_header: Option<u32>,
     without_header: BTreeSet<u32>,
+    /// The segments that are read whole.
+    planned: BTreeSet<u32>,
     /// What is left to be read, each with the number of its attempt. The first is under way.
     reads: VecDeque<(ReadRange, u32)>,
 }
@@ -39,6 +42,7 @@ impl UnusedScrub {
         Self {
             next_header: Some(0).filter(|_| !mutated!(shared.seeded, ScrubSkipsUnused)),
             without_header: BTreeSet::new(),
+            planned: BTreeSet::new(),
             reads: VecDeque::new(),
         }
     }
@@ -56,31 +60,42 @@ impl UnusedScrub {
         self.reads.front().map(|(range, _)| *range)
     }
 
-    /// A start also searches the first free segment that has no header, in case that was lost.
+    /// Plans the segments that a start searches if the log ends where it is now.
     fn plan_search(&mut self, shared: &Shared) {
-        let (log, geometry) = (&shared.log, shared.config.geometry);
-        let mut segments: Vec<u32> = log.free_segments_in_order().take(NEXT_SEGMENTS).collect();
-        let headless: Option<u32> = log
-            .free_segments_in_order()
-            .find(|own| self.without_header.contains(own));
-        segments.extend(headless.filter(|own| !segments.contains(own)));
-        segments.extend(
-            log.beginning(log.window_len().saturating_sub(1))
-                .map(|last| last.segment),
-        );
-        for segment in segments {
-            let end: u64 = geometry.segment_end(segment);
-            let offsets = (geometry.segment_offset(segment) + BLOCK_BYTES..end).step_by(READ_BYTES_MAX as usize);
-            let length_at = |offset: u64| log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
-            self.reads.extend(offsets.map(|offset| {
-                (
-                    ReadRange {
-                        offset,
-                        length: length_at(offset),
-                    },
-                    1,
-                )
-            }));
+        let last = shared.log.beginning(shared.log.window_len().saturating_sub(1));
+        self.plan(shared, last.map(|last| last.segment));
+        self.plan_among(shared, &shared.log.free_segments_in_order().collect::<Vec<u32>>());
+    }
+
+    /// Of these free segments a start searches the first, the first that was free before the last checkpoint, and the first without a header.
+    fn plan_among(&mut self, shared: &Shared, free: &[u32]) {
+        let was_free = |segment: &&u32| {
+            let mut freed = shared.checkpointed.freed.iter();
+            !freed.any(|(first, count)| (*first..first + count).contains(segment))
+        };
+        let headless: Option<&u32> = free.iter().find(|own| self.without_header.contains(own));
+        let segments = free.iter().take(NEXT_SEGMENTS).chain(free.iter().find(was_free));
+        self.plan(shared, segments.chain(headless).copied());
+    }
+
+    fn plan(&mut self, shared: &Shared, segments: impl IntoIterator<Item = u32>) {
+        let geometry: Geometry = shared.config.geometry;
+        for segment in segments.into_iter().filter(|segment| self.planned.insert(*segment)) {
+            let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
+            for offset in (first + BLOCK_BYTES..end).step_by(READ_BYTES_MAX as usize) {
+                let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
+                self.reads.push_back((ReadRange { offset, length }, 1));
+            }
+        }
+    }
+
+    /// A start goes on behind a segment that has frames but no header.
+    fn follow(&mut self, shared: &Shared, segment: u32, bytes: &[u8]) {
+        let is_frame = |block: &[u8]| frame::header_bytes_of(block).is_ok();
+        if self.without_header.contains(&segment) && bytes.chunks(BLOCK_SIZE as usize).any(is_frame) {
+            self.without_header.remove(&segment);
+            let behind = shared.log.free_segments_in_order().skip_while(|own| *own != segment);
+            self.plan_among(shared, &behind.skip(1).collect::<Vec<u32>>());
         }
     }
 
@@ -94,7 +109,8 @@ impl UnusedScrub {
             self.without_header.insert(segment);
         }
         match result {
-            Ok(_) | Err(DiskFault::Short { .. }) => {}
+            Ok(bytes) => self.follow(shared, segment, bytes),
+            Err(DiskFault::Short { .. }) => {}
             Err(_) if range.length > BLOCK_SIZE => {
                 for offset in (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize) {
                     self.reads.push_front((block_at(offset), 1));
