@@ -332,14 +332,19 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
 impl Group {
     /// Starts a replica from what its log holds.
     pub(crate) fn start(found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
-        let (replica, counted_to, members) = (found.replica, found.kept_to(), found.membership.clone());
         Ok(Self {
-            replica,
+            replica: found.replica,
+            counted_to: found.kept_to(),
             is_new: is_new && found.is_founder(),
             fresh: is_new && found.is_founder(),
+            node: raft_node(
+                &raft_config(found.replica, found.applied, shared),
+                found.log,
+                &found.membership,
+            )?,
+            durable_revision: found.membership.revision,
             membership: found.membership,
             members_changed: false,
-            durable_revision: members.revision,
             pending_revision: None,
             strangers: BTreeMap::new(),
             swap: None,
@@ -350,7 +355,6 @@ impl Group {
             salvage_waiting: None,
             durable_term: 0,
             early_acks: early_ack::EarlyAcks::default(),
-            node: raft_node(&raft_config(replica, found.applied, shared), found.log, &members)?,
             map: with_seeded_faults(found.map, shared),
             mark: None,
             receiver: None,
@@ -394,7 +398,6 @@ impl Group {
             lack: None,
             heard: HeardStamp::default(),
             started: shared.now,
-            counted_to,
             created_sequence: if is_new { u64::MAX } else { found.created_sequence },
             election: ElectionTimeout::default(),
             known: KnownLeader::default(),
