@@ -22,6 +22,11 @@ groups:
         for: "5m"
         labels: {"severity":"critical"}
         annotations: {"description":"Disk {{ $labels.path }} of {{ $labels.instance }}. `cairn runbook DiskFailed` says what to do.","summary":"A disk has failed, hangs or is offline."}
+      - alert: "CairnDiskFailing"
+        expr: "cairn_disk_failing == 1"
+        for: "0m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Disk {{ $labels.path }} of {{ $labels.instance }}. `cairn runbook DiskFailing` says what to do.","summary":"A disk still serves, but is about to fail."}
       - alert: "CairnDiskNearlyFull"
         expr: "cairn_disk_fullness >= 2"
         for: "5m"

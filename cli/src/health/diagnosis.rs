@@ -225,6 +225,9 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
             }
         }
     }
+    if let Some(health) = disk.health.as_ref().filter(|health| health.failing) {
+        add("DiskFailing", &format!("is failing: {}", health.reasons));
+    }
     let Some(activity) = activity else { return };
     if activity.replicas_without_room > 0 {
         add(

@@ -4,6 +4,7 @@ use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
+use super::disk_health::DiskHealthView;
 use super::table::{Column, layout};
 use super::{View, non_empty, or_nothing};
 
@@ -45,6 +46,9 @@ pub struct DiskView {
     /// Which of its regions are as full as its state says, if it has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fullest_regions: Option<String>,
+    /// Its health, while it serves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<DiskHealthView>,
 }
 
 /// What takes a disk's place, and how far that is.
@@ -85,6 +89,7 @@ impl DiskView {
             pool: non_empty(&disk.pool),
             given_up: None,
             leaving: false,
+            health: disk.health.as_ref().filter(|_| live).map(DiskHealthView::new),
             grown_to_bytes: Some(disk.grown_to_bytes).filter(|bytes| *bytes > 0),
             fullest_regions: (disk.regions > 1 && disk.state.starts_with("ok, ")).then(|| {
                 let with: &str = match disk.crowded_volumes.len() {
@@ -143,7 +148,8 @@ impl DiskView {
                 let grown: Option<String> = self
                     .grown_to_bytes
                     .map(|bytes| format!(", device grown to {}", ByteSize(bytes)));
-                self.state.clone() + &String::from_iter([regions, leaving, grown].into_iter().flatten())
+                let health: Option<String> = self.health.as_ref().map(DiskHealthView::words);
+                self.state.clone() + &String::from_iter([regions, leaving, grown, health].into_iter().flatten())
             }
             Some(given_up) if given_up.replaced_by.is_empty() => match given_up.done {
                 true => "removed".to_owned(),

@@ -12,6 +12,7 @@ mod copy;
 mod device;
 mod diff;
 mod disk;
+mod disk_health;
 mod disk_removal;
 mod done;
 mod explanation;
@@ -49,6 +50,7 @@ pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolVi
 pub use diff::{ChangedExtentView, SnapshotDiffView};
 pub(crate) use disk::is_gateway;
 pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
+pub use disk_health::{DiskHealthView, NvmeView};
 pub use disk_removal::DiskRemovalView;
 pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};
 pub use explanation::{ExplanationView, FindingView, WhatIfView};

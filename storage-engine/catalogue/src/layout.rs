@@ -88,7 +88,8 @@ impl<'a> Layout<'a> {
         let empty: DiskLoad = DiskLoad::default();
         for node in catalogue.nodes.values() {
             for disk in &node.disks {
-                let is_usable: bool = catalogue.is_usable(disk) && !seen.isolated.contains(&node.id);
+                let is_usable: bool =
+                    catalogue.is_usable(disk) && !seen.isolated.contains(&node.id) && !seen.failing.contains(&disk.id);
                 let free_bytes: u64 = free.get(&disk.id).copied().filter(|_| is_usable).unwrap_or(0);
                 zones.extend(Some(node.zone()).filter(|zone| disk.takes_replicas() && !zone.is_empty()));
                 let capacity_bytes: Option<u64> = seen.capacities.get(&disk.id).copied().filter(|bytes| *bytes > 0);

@@ -166,6 +166,8 @@ pub struct Observation {
     pub capacities: BTreeMap<DiskId, u64>,
     /// Disks that their engines have given up.
     pub failed: BTreeSet<DiskId>,
+    /// Disks that serve, and that their engines expect to fail. They take no replicas, and are evacuated.
+    pub failing: BTreeSet<DiskId>,
     /// What each node's watchers say.
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that answer, but are cut off from the replication network. They take no replicas.

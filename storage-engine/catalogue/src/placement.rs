@@ -151,6 +151,7 @@ fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>)
             _ if !wish.allows(node.zone()) => format!("in zone '{}', not in {}", node.zone(), wish.zones.join(" or ")),
             (Err(problem), _) => problem.clone(),
             _ if seen.isolated.contains(&node.id) => "is cut off from the replication network".to_owned(),
+            _ if disks.iter().all(|own| seen.failing.contains(&own.disk.id)) => "its disk is failing".to_owned(),
             (Ok(_), 0) => "no healthy disk with free space".to_owned(),
             _ if node.drain.is_permitted => "is drained".to_owned(),
             _ if wish.is_strict => format!("zone '{}', rack '{}'", node.zone(), node.rack()),

@@ -24,6 +24,7 @@ mod links;
 pub mod loops;
 mod machine;
 mod mailbox;
+pub mod nvme;
 mod opening;
 mod operation;
 mod reactor;

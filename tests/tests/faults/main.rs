@@ -7,6 +7,7 @@ mod copies;
 mod corrupt_disk;
 mod count;
 mod durable;
+mod failing_disk;
 mod hung;
 mod isolated;
 mod kill;

@@ -6,6 +6,7 @@ mod guest;
 #[path = "../csi/kubelet.rs"]
 mod kubelet;
 mod migration;
+mod nvme;
 mod pressure;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;

@@ -208,6 +208,11 @@ impl Trial {
         self.fill()?;
         self.fires(&["CertificateEnds", "KeyTokenEnds"], |_| Ok(()))?;
 
+        let disk: PathBuf = self.cluster.engines[0].config.disks[0].clone();
+        self.has_never_fired(&["DiskFailing"])?;
+        fs::rename(&disk, disk.with_extension("moved"))?;
+        self.fires(&["DiskFailing"], |_| Ok(()))?;
+        fs::rename(disk.with_extension("moved"), &disk)?;
         self.lose_quorum()
     }
 

@@ -40,7 +40,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 60),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 62),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
@@ -67,7 +67,7 @@ pub(super) const CHECKS: &[Check] = &[
     deterministic(Rest, Part::Mutants, "those of the control plane, too", Simulator(&["--mutants", "--known", "--control-plane"])),
     deterministic(Rest, Part::Cost, "the budget of instructions", Program(BENCH, &["cost"])).needs(&[Need::Valgrind]).starts(&["cairn-cost"]),
     suite(Rest, Part::Chaos, "every fault at random, three rounds", "chaos", 1).load(Slots(3)).reads(&[]),
-    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 6)
+    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 7)
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 5)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]).reads(&["docs/operations"]),

@@ -107,6 +107,36 @@ pub struct Disk {
     /// What the bin holds here. It counts as free, and not as used.
     #[prost(uint64, tag = "76")]
     pub bin_bytes: u64,
+    /// absent until the disk has served for a moment
+    #[prost(message, optional, tag = "77")]
+    pub health: ::core::option::Option<DiskHealth>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskHealth {
+    /// with any, the disk is failing: it gets no new replicas, and is evacuated
+    #[prost(enumeration = "DiskSymptom", repeated, tag = "1")]
+    pub symptoms: ::prost::alloc::vec::Vec<i32>,
+    /// found corrupt or unreadable in the last week
+    #[prost(uint64, tag = "2")]
+    pub bad_blocks: u64,
+    /// absent if the disk is no NVMe device
+    #[prost(message, optional, tag = "3")]
+    pub nvme: ::core::option::Option<NvmeHealth>,
+}
+/// From the drive's SMART / Health Information log.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NvmeHealth {
+    #[prost(uint32, tag = "1")]
+    pub critical_warning: u32,
+    #[prost(uint32, tag = "2")]
+    pub spare_percent: u32,
+    /// may exceed 100
+    #[prost(uint32, tag = "3")]
+    pub wear_percent: u32,
+    #[prost(uint64, tag = "4")]
+    pub media_errors: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2769,6 +2799,51 @@ impl NodeState {
             "NODE_STATE_RECOVERING" => Some(Self::Recovering),
             "NODE_STATE_READY" => Some(Self::Ready),
             "NODE_STATE_DRAINING" => Some(Self::Draining),
+            _ => None,
+        }
+    }
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiskSymptom {
+    Unspecified = 0,
+    /// its file was deleted or replaced
+    Unlinked = 1,
+    /// many, or new ones again and again
+    BadBlocks = 2,
+    /// The bits of an NVMe drive's critical warning.
+    SpareLow = 3,
+    Unreliable = 4,
+    ReadOnly = 5,
+    PowerLossProtection = 6,
+}
+impl DiskSymptom {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DISK_SYMPTOM_UNSPECIFIED",
+            Self::Unlinked => "DISK_SYMPTOM_UNLINKED",
+            Self::BadBlocks => "DISK_SYMPTOM_BAD_BLOCKS",
+            Self::SpareLow => "DISK_SYMPTOM_SPARE_LOW",
+            Self::Unreliable => "DISK_SYMPTOM_UNRELIABLE",
+            Self::ReadOnly => "DISK_SYMPTOM_READ_ONLY",
+            Self::PowerLossProtection => "DISK_SYMPTOM_POWER_LOSS_PROTECTION",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISK_SYMPTOM_UNSPECIFIED" => Some(Self::Unspecified),
+            "DISK_SYMPTOM_UNLINKED" => Some(Self::Unlinked),
+            "DISK_SYMPTOM_BAD_BLOCKS" => Some(Self::BadBlocks),
+            "DISK_SYMPTOM_SPARE_LOW" => Some(Self::SpareLow),
+            "DISK_SYMPTOM_UNRELIABLE" => Some(Self::Unreliable),
+            "DISK_SYMPTOM_READ_ONLY" => Some(Self::ReadOnly),
+            "DISK_SYMPTOM_POWER_LOSS_PROTECTION" => Some(Self::PowerLossProtection),
             _ => None,
         }
     }

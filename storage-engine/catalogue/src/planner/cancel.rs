@@ -45,8 +45,9 @@ impl Planner {
                 (PlacementCommand::CancelMoves { group: id, joining }.into(), stuck?)
             } else {
                 let old: &Member = own.leaving.first()?;
-                let is_back: bool =
-                    seen.trouble(group, old).is_none() && needs::evicts(catalogue, group, old).is_none();
+                let is_back: bool = seen.trouble(group, old).is_none()
+                    && needs::evicts(catalogue, group, old).is_none()
+                    && !seen.failing.contains(&old.disk);
                 let back =
                     (is_back && self.contested.contains(&joining)).then_some("the lost replica is back and up to date");
                 let is_costly: bool =

@@ -126,6 +126,8 @@ pub struct Planner {
     /// Volumes that follow their users.
     followers: follow::Followers,
     filling: filling::FillingDisks,
+    /// The disks that were failing at the last look.
+    failing: BTreeSet<DiskId>,
     optional: optional::OptionalMoves,
 }
 
@@ -147,7 +149,8 @@ impl Planner {
     pub fn watch(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = self.watch_disks(catalogue, seen, now);
         proposals.extend(self.expire_requests(catalogue, now));
-        if self.filling.watch(catalogue, seen, now) {
+        if self.filling.watch(catalogue, seen, now) || self.failing != seen.failing {
+            self.failing.clone_from(&seen.failing);
             self.plan_soon();
         }
         let is_drained = catalogue

@@ -1,10 +1,13 @@
-//! Mandatory moves: replicas that are lost, on a node that must be emptied, in the wrong pool or zone, or due back after a drain.
+//! Mandatory moves: replicas that are lost, on a failing disk or a node that must be emptied, in the wrong pool or zone, or due back after a drain.
 //!
 //! A group changes one member at a time. Groups are ordered by the urgency of the reason; among equals the meta group comes first, then
 //! those with the fewest live replicas.
 //!
 //! When several nodes retire and places are scarce, a node only becomes empty if all groups leave the same one first. So there is one
 //! order for all of them: a node that somebody waits to delete, then the others by id.
+//!
+//! Failing disks are evacuated one at a time, in the order of their ids. Drives of one batch tend to show symptoms together, and a fault
+//! that they share, such as bad memory, must not set the whole cluster in motion.
 //!
 //! If a lost replica returns while its replacement is being rebuilt, both continue, and the first to be up to date stays. The old one
 //! fetches only what was written while it was offline, and the race makes it unnecessary to estimate which is cheaper.
@@ -39,6 +42,7 @@ pub(super) enum Need {
     Retire,
     Remove,
     Drain,
+    Failing,
     Pool,
     Zone,
     Spread,
@@ -53,6 +57,7 @@ impl Need {
             Self::Retire => "its node is being retired",
             Self::Remove => "its disk is being removed",
             Self::Drain => "its node is drained, and it is the only one",
+            Self::Failing => "its disk is failing",
             Self::Pool => "it belongs in another pool",
             Self::Zone => "it belongs in another zone",
             Self::Spread => {
@@ -67,7 +72,7 @@ impl Need {
         match self {
             Self::Lost | Self::Stranded => true,
             Self::Home(home) => own.node.id == home,
-            Self::Retire | Self::Remove | Self::Drain | Self::Pool | Self::Zone | Self::Spread => {
+            Self::Retire | Self::Remove | Self::Drain | Self::Failing | Self::Pool | Self::Zone | Self::Spread => {
                 !own.node.drain.is_requested()
             }
         }
@@ -149,10 +154,13 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
             return Some(Need::Lost);
         }
         evicts(catalogue, group, member).or_else(|| {
-            let policy = &group.volume?.policy;
             if targets.is_stranded(group, member) {
                 return Some(Need::Stranded);
             }
+            if seen.failing.contains(&member.disk) {
+                return Some(Need::Failing);
+            }
+            let policy = &group.volume?.policy;
             if policy
                 .wanted_pool()
                 .is_some_and(|pool| Some(pool) != targets.pool_at(member))
@@ -182,7 +190,7 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
     needs.sort_by_key(|(need, member)| {
         let turn: Option<(bool, NodeId)> =
             (*need == Need::Retire).then(|| (!is_awaited(catalogue, member), member.node));
-        (*need, turn)
+        (*need, turn, (*need == Need::Failing).then_some(member.disk))
     });
     needs
 }
@@ -318,6 +326,7 @@ impl Planner {
                 catalogue.is_only_binned(group.id),
                 need,
                 can_wait,
+                (need == Need::Failing).then_some(member.disk.whole()),
                 group.volume.is_some(),
                 live.count(),
             )
@@ -342,6 +351,8 @@ impl Planner {
         let catalogue: &Catalogue = targets.catalogue;
         for (need, member) in needs {
             match meet(targets, group, need, &member) {
+                // The group may have a replica on the disk whose turn it is, too.
+                Ok(commands) if commands.is_empty() && need == Need::Failing => {}
                 Ok(commands) => {
                     self.findings.waiting.remove(&group.id);
                     return commands.into_iter().map(|command| (command, need.reason())).collect();
@@ -429,7 +440,13 @@ fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &M
         return Err(counts::NO_QUORUM.to_owned());
     }
     let pool: Option<&str> = pool_for(targets, group, need, member);
+    if need == Need::Failing && targets.evacuated.is_some_and(|disk| disk != member.disk.whole()) {
+        return place_for(targets, group, need, member).map(|_| Vec::new());
+    }
     let begun = targets.begin(group, member, pool, |own| need.is_met_by(own));
+    if need == Need::Failing && begun.is_ok() {
+        targets.evacuated = Some(member.disk.whole());
+    }
     match begun {
         Ok(None) => Ok(Vec::new()),
         Ok(Some((command, _)))
@@ -438,6 +455,8 @@ fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &M
             Ok(vec![set_home(group.id, member.node), command])
         }
         Ok(Some((command, _))) => Ok(vec![command]),
+        // A member that still serves is better than none.
+        Err(why) if need == Need::Failing => Err(why),
         // Its place was taken meanwhile; it serves as well where it is.
         Err(_)
             if matches!(need, Need::Home(_))

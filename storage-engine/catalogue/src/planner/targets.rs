@@ -59,6 +59,8 @@ pub(super) struct Targets<'a> {
     pub(super) foreseen: BTreeMap<GroupId, Vec<DiskId>>,
     /// The groups that this plan gives a new replica.
     pub(super) moving: BTreeSet<GroupId>,
+    /// The failing disk whose turn it is: one that replicas are leaving.
+    pub(super) evacuated: Option<DiskId>,
     incoming: BTreeMap<DiskId, Traffic>,
     /// By the disks of leaders, from which newcomers are filled.
     outgoing: BTreeMap<DiskId, Traffic>,
@@ -73,6 +75,13 @@ impl<'a> Targets<'a> {
             owed: Owed::new(catalogue, seen),
             foreseen: BTreeMap::new(),
             moving: BTreeSet::new(),
+            evacuated: catalogue
+                .moves()
+                .filter(|(_, own)| seen.serves(own.joining.disk))
+                .flat_map(|(_, own)| &own.leaving)
+                .filter(|member| seen.failing.contains(&member.disk))
+                .map(|member| member.disk.whole())
+                .min(),
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };

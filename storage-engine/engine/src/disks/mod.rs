@@ -3,6 +3,7 @@
 //! [`DiskBackend`] and [`DiskThread`] are what the engine asks of them; [`real`] answers with reactor threads, tests with fakes.
 //! [`DiskSet`] knows the state of each configured disk.
 
+pub(crate) mod bad_blocks;
 pub mod gateway;
 pub mod memory;
 pub mod real;
@@ -19,6 +20,7 @@ use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use cairn_client::sysfs::Places;
 use cairn_core::event::{Command, CommandError, CommandReply, Report, SpaceStatus};
+use cairn_reactor::nvme::HealthLog;
 use cairn_reactor::{Dialling, LinkTls, Opening};
 use rustls::ServerConnection;
 
@@ -142,6 +144,14 @@ pub trait DiskBackend: Send + Sync {
     /// The number of the device that a loop device stands on, if it stands on one.
     fn below_loop(&self, _device: &Path) -> Option<String> {
         None
+    }
+    /// Whether the path of a disk file no longer leads to the file that was opened.
+    fn is_unlinked(&self, _path: &Path) -> bool {
+        false
+    }
+    /// The health log of a disk that is an NVMe device.
+    fn health_log(&self, _path: &Path) -> std::io::Result<Option<HealthLog>> {
+        Ok(None)
     }
     /// Makes a disk of a device or a file that holds nothing; refuses one that holds anything or is in use.
     fn format(&self, path: &Path, regions: Option<u8>) -> Result<DiskLabel, DiskError>;

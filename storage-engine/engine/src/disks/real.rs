@@ -1,8 +1,10 @@
 //! Disks as reactor threads, each with a real core.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +18,7 @@ use cairn_core::config::{CoreConfig, Limits, ScrubSettings, Timing};
 use cairn_core::event::{Command, Report, SpaceStatus};
 use cairn_format::superblock::Superblock;
 use cairn_reactor::disk::{self, Disk, FormatOptions, Owner};
+use cairn_reactor::nvme::{self, HealthLog};
 use cairn_reactor::{Config, Counters, Dialling, HandleError, LinkCounters, LinkTls, Opening, Reactor, ReactorHandle};
 use rustls::ServerConnection;
 
@@ -27,6 +30,8 @@ use crate::config::DiskConfig;
 /// second engine can slip in between.
 pub struct Reactors {
     held: Mutex<BTreeMap<PathBuf, Disk>>,
+    /// The device and inode of each disk that is a file, when it was opened.
+    files: Mutex<BTreeMap<PathBuf, (u64, u64)>>,
     move_leadership: bool,
     full_wait: Duration,
 }
@@ -37,6 +42,7 @@ impl Reactors {
     pub fn new(move_leadership: bool, full_wait: Duration) -> Self {
         Self {
             held: Mutex::default(),
+            files: Mutex::default(),
             move_leadership,
             full_wait,
         }
@@ -44,6 +50,10 @@ impl Reactors {
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Disk>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (u64, u64)>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -69,7 +79,23 @@ impl DiskBackend for Reactors {
         let disk = disk::open(path, None).map_err(refuse)?;
         let label = DiskLabel::of(disk.superblock());
         self.held().insert(path.to_owned(), disk);
+        match path.metadata() {
+            Ok(file) if file.is_file() => self.files().insert(path.to_owned(), (file.dev(), file.ino())),
+            _ => self.files().remove(path),
+        };
         Ok(label)
+    }
+
+    fn is_unlinked(&self, path: &Path) -> bool {
+        let opened: Option<(u64, u64)> = self.files().get(path).copied();
+        opened.is_some_and(|opened| match path.metadata() {
+            Ok(file) => (file.dev(), file.ino()) != opened,
+            Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        })
+    }
+
+    fn health_log(&self, path: &Path) -> std::io::Result<Option<HealthLog>> {
+        nvme::health_log(path)
     }
 
     fn peek(&self, path: &Path) -> Result<Option<DiskLabel>, DiskError> {

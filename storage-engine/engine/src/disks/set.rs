@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
+use cairn_api::control::DiskHealth;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
@@ -58,6 +59,8 @@ pub struct DiskView {
     pub expected: Option<DiskId>,
     /// The size of its device, if that has grown since it was formatted.
     pub grown_to_bytes: Option<u64>,
+    /// As it was last found while the disk served.
+    pub health: Option<DiskHealth>,
 }
 
 impl DiskView {
@@ -135,6 +138,7 @@ fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> Disk
         recovered: Vec::new(),
         expected: None,
         grown_to_bytes: None,
+        health: None,
     }
 }
 
@@ -196,6 +200,7 @@ impl DiskSet {
             recovered: Vec::new(),
             expected: Some(expected),
             grown_to_bytes: None,
+            health: None,
         });
     }
 

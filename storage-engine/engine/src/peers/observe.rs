@@ -129,6 +129,11 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .flat_map(|info| disks_in(info, "failed"))
             .map(|(id, _)| id)
             .collect(),
+        failing: infos()
+            .flat_map(healthy_disks)
+            .filter(|(_, disk)| disk.health.as_ref().is_some_and(|health| !health.symptoms.is_empty()))
+            .map(|(id, _)| id)
+            .collect(),
         verdicts: engine.planning.verdicts(),
         // With most of them in it, the vote is about an outage that has just ended: the meta group needs that network.
         isolated: Some(engine.planning.isolated())

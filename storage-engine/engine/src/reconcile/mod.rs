@@ -12,6 +12,7 @@ mod clones;
 mod copy_leases;
 mod core_settings;
 mod disk_ends;
+mod disk_health;
 mod donors;
 mod expand;
 mod failure_detector;

@@ -72,6 +72,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
         watch::run::<super::donors::DonorDriver>(Arc::clone(&engine)),
         watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine)),
+        watch::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine)),
         watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
         watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
         watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),

@@ -4,6 +4,7 @@
 mod admission;
 mod balance;
 mod departures;
+mod failing;
 mod filling;
 mod losses;
 mod permits;
@@ -15,7 +16,7 @@ mod terms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 
 use super::{Planner, Settings};
 use crate::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
@@ -30,6 +31,7 @@ struct Scene {
     planner: Planner,
     now: Duration,
     silent: BTreeSet<NodeId>,
+    failing: BTreeSet<DiskId>,
     /// Replicas that their disks have lost.
     void: BTreeSet<ReplicaId>,
     /// What each volume holds.
@@ -59,6 +61,7 @@ impl Scene {
             planner: Planner::new(settings),
             now: Duration::ZERO,
             silent: BTreeSet::new(),
+            failing: BTreeSet::new(),
             void: BTreeSet::new(),
             user: None,
             is_slowing_writes: false,
@@ -154,7 +157,10 @@ impl Scene {
     }
 
     fn seen(&self) -> Observation {
-        let mut seen = Observation::default();
+        let mut seen = Observation {
+            failing: self.failing.clone(),
+            ..Observation::default()
+        };
         for record in self.catalogue.nodes.values() {
             let disks: Vec<_> = record.disks.iter().map(|disk| (disk.id, disk.size_bytes)).collect();
             let disks = Some(disks).filter(|_| !self.silent.contains(&record.id));

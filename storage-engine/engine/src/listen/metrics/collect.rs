@@ -55,6 +55,7 @@ impl Collector for EngineCollector {
         disks(&engine, &mut encoder)?;
         damage(&engine, &mut encoder)?;
         super::each::encode(&engine, &mut encoder)?;
+        super::health::encode(&engine, &mut encoder)?;
         volumes(&engine, &mut encoder)?;
         keys(&engine, &mut encoder)?;
         certificate(&engine, &mut encoder)?;

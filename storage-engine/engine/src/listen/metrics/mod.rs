@@ -2,6 +2,7 @@
 
 mod collect;
 mod each;
+mod health;
 
 use std::sync::Arc;
 

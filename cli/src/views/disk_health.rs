@@ -1,0 +1,82 @@
+//! The health of a disk that serves.
+
+use cairn_api::control::{self, DiskSymptom};
+use serde::Serialize;
+
+/// What is known of a disk's health.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct DiskHealthView {
+    /// Whether it gets no new replicas, and is evacuated.
+    pub failing: bool,
+    /// Why: `unlinked`, `bad-blocks`, `spare-low`, `unreliable`, `read-only`, `power-loss-protection`.
+    pub symptoms: Vec<String>,
+    /// Blocks that were found corrupt or unreadable in the last week.
+    pub bad_blocks: u64,
+    /// The drive's own health log, if it is an NVMe drive.
+    pub nvme: Option<NvmeView>,
+    /// The symptoms, for people.
+    #[serde(skip)]
+    pub(crate) reasons: String,
+}
+
+/// The health log of an NVMe drive.
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NvmeView {
+    /// The bits of its critical warning.
+    pub critical_warning: u32,
+    /// The spare capacity that is left.
+    pub spare_percent: u32,
+    /// The rated endurance that is used; it may exceed 100.
+    pub wear_percent: u32,
+    /// Unrecovered media errors in its whole life.
+    pub media_errors: u64,
+}
+
+/// A symptom's name, and its description.
+fn describe(symptom: i32) -> (&'static str, &'static str) {
+    match DiskSymptom::try_from(symptom).unwrap_or_default() {
+        DiskSymptom::Unlinked => (
+            "unlinked",
+            "its file was deleted or replaced, so its data is lost when the engine stops",
+        ),
+        DiskSymptom::BadBlocks => ("bad-blocks", "it keeps losing blocks"),
+        DiskSymptom::SpareLow => ("spare-low", "the drive is running out of spare capacity"),
+        DiskSymptom::Unreliable => ("unreliable", "the drive reports degraded reliability"),
+        DiskSymptom::ReadOnly => ("read-only", "the drive has become read-only"),
+        DiskSymptom::PowerLossProtection => ("power-loss-protection", "the drive's power-loss protection has failed"),
+        DiskSymptom::Unspecified => ("unknown", "a later release of this command can say why"),
+    }
+}
+
+impl DiskHealthView {
+    pub(crate) fn new(health: &control::DiskHealth) -> Self {
+        let (names, reasons): (Vec<&str>, Vec<&str>) = health.symptoms.iter().copied().map(describe).unzip();
+        Self {
+            failing: !names.is_empty(),
+            symptoms: names.into_iter().map(str::to_owned).collect(),
+            bad_blocks: health.bad_blocks,
+            nvme: health.nvme.map(|log| NvmeView {
+                critical_warning: log.critical_warning,
+                spare_percent: log.spare_percent,
+                wear_percent: log.wear_percent,
+                media_errors: log.media_errors,
+            }),
+            reasons: reasons.join(", and "),
+        }
+    }
+
+    /// What follows the disk's state in a table; empty if there is nothing to tell.
+    pub(crate) fn words(&self) -> String {
+        let mut parts: Vec<String> = Vec::new();
+        parts.extend(self.failing.then(|| format!(", but failing: {}", self.reasons)));
+        parts.extend((self.bad_blocks > 0).then(|| format!("; bad blocks in the last week: {}", self.bad_blocks)));
+        if let Some(log) = self.nvme {
+            parts.push(format!("; wear {}%, spare {}%", log.wear_percent, log.spare_percent));
+            parts.extend(
+                (log.critical_warning != 0).then(|| format!(", critical warning {:#04x}", log.critical_warning)),
+            );
+            parts.extend((log.media_errors > 0).then(|| format!(", media errors: {}", log.media_errors)));
+        }
+        parts.concat()
+    }
+}

@@ -1,0 +1,103 @@
+//! A disk that still serves shows that it will not for long. It is reported and evacuated.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, wait};
+use serde_json::{Value, json};
+
+use crate::scene::{self, PATIENCE, VOLUME};
+
+const BLOCK: usize = 4096;
+const BLOCKS: usize = 128;
+
+fn options() -> ClusterOptions {
+    ClusterOptions {
+        disk_bytes: 128 << 20,
+        ..scene::options()
+    }
+}
+
+fn block() -> Vec<u8> {
+    b"on a failing disk".iter().copied().cycle().take(BLOCK).collect()
+}
+
+/// Creates and fills the volume, with a replica on the first engine, and returns that engine's disk.
+fn fill(cluster: &Cluster, replicas: &str) -> Result<PathBuf> {
+    let flags: [&str; 6] = ["--size", "1MiB", "--replicas", replicas, "--near", "a"];
+    cluster.json(&[&["volume", "create", VOLUME][..], &flags].concat())?;
+    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?;
+    client.write(0, &block().repeat(BLOCKS))?;
+    client.disconnect()?;
+    Ok(cluster.engines[0].config.disks[0].clone())
+}
+
+/// Waits until the first engine's disk is listed with this symptom and so many replicas.
+fn await_listed(cluster: &Cluster, symptom: &str, replicas: u32) -> Result<Value> {
+    wait::until("the disk is listed as failing", PATIENCE, || {
+        let list: Value = cluster.json(&["disk", "list"])?;
+        let mut disks = list["disks"].as_array().into_iter().flatten();
+        let disk: &Value = disks.find(|disk| disk["node"] == "a").context("it is not listed")?;
+        ensure!(
+            disk["health"]["symptoms"] == json!([symptom]) && disk["replicas"] == replicas,
+            "{disk}"
+        );
+        Ok(disk["health"].clone())
+    })
+}
+
+fn check_without_first_engine(cluster: &mut Cluster) -> Result<()> {
+    cluster.engines[0].kill()?;
+    let read: Vec<u8> = wait::until("the volume serves", PATIENCE, || {
+        Client::connect(&cluster.engines[1].nbd_tcp(), VOLUME)?.read(0, u32::try_from(BLOCKS * BLOCK)?)
+    })?;
+    ensure!(read == block().repeat(BLOCKS), "the volume has changed");
+    Ok(())
+}
+
+#[test]
+fn the_only_replica_leaves_a_disk_whose_file_was_replaced() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let disk: PathBuf = fill(cluster, "1")?;
+        fs::remove_file(&disk)?;
+        File::create(&disk)?.set_len(options().disk_bytes)?;
+        cluster.add_engine(&options())?;
+        await_listed(cluster, "unlinked", 0)?;
+        let status: String = cluster.run(&["status"])?.stdout;
+        ensure!(status.contains("its file was deleted or replaced"), "{status}");
+        check_without_first_engine(cluster)
+    })
+}
+
+#[test]
+fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let (disk, wanted): (PathBuf, Vec<u8>) = (fill(cluster, "3")?, block());
+        let places: Vec<u64> = wait::until("the disk has all blocks", PATIENCE, || {
+            let bytes: Vec<u8> = fs::read(&disk)?;
+            let blocks = (0..).step_by(BLOCK).zip(bytes.chunks_exact(BLOCK));
+            let places: Vec<u64> = blocks.filter(|(_, own)| *own == wanted).map(|(at, _)| at).collect();
+            ensure!(places.len() >= BLOCKS, "it has {}", places.len());
+            Ok(places)
+        })?;
+        let file: File = OpenOptions::new().write(true).open(&disk)?;
+        places.into_iter().try_for_each(|at| file.write_all_at(b"rot", at))?;
+        file.sync_all()?;
+        cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
+        await_listed(cluster, "bad-blocks", 2)?;
+        let refused: String = cluster.run(&["volume", "create", "more", "--size", "1MiB"])?.stderr;
+        ensure!(refused.contains("its disk is failing"), "{refused}");
+
+        cluster.engines[0].kill()?;
+        cluster.engines[0].start()?;
+        cluster.wait_ready()?;
+        cluster.add_engine(&options())?;
+        let health: Value = await_listed(cluster, "bad-blocks", 0)?;
+        ensure!(health["bad_blocks"].as_u64() >= Some(100), "{health}");
+        check_without_first_engine(cluster)
+    })
+}
