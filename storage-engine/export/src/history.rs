@@ -81,6 +81,11 @@ impl History {
         Some(self.snapshots().iter().find(|own| own.at == revert.target.get())?.id)
     }
 
+    /// Whether the volume is the standby of a copy. While a round is applied, its content is a mixture.
+    pub fn is_standby(&self) -> bool {
+        cairn_api::client::is_standby(self.end.holder)
+    }
+
     /// The log had all entries up to `index`.
     fn reach(&mut self, index: u64) {
         if index > self.end.index {

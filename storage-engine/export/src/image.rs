@@ -97,6 +97,20 @@ impl Image<'_> {
         doubts
     }
 
+    /// Whether it has the very blocks of another image of its region. None of them is read.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let mut next: u64 = 0;
+        while let Some(leaf) = self.next_leaf(next).into_iter().chain(other.next_leaf(next)).min() {
+            let (own, others): (Vec<(usize, Slot)>, Vec<(usize, Slot)>) = (self.slots(leaf), other.slots(leaf));
+            let slot = |slots: &[(usize, Slot)], at: usize| slots.get(at).map_or(Slot::Hole, |(_, slot)| *slot);
+            if (0..own.len().max(others.len())).any(|at| slot(&own, at) != slot(&others, at)) {
+                return false;
+            }
+            next = leaf + 1;
+        }
+        true
+    }
+
     /// Hands over all blocks that are not simply zeros, in the order of their addresses.
     pub fn read<E>(&self, take: &mut dyn FnMut(Lba, Piece) -> Result<(), E>) -> Result<(), E> {
         let mut next: u64 = 0;

@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{ClusterOptions, wait};
+use cairn_tests::{ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{Load, OUTAGE, PATIENCE, Site, Worker, with_sites};
@@ -215,6 +216,58 @@ fn an_undeleted_standby_has_its_last_round() -> Result<()> {
         west.cluster.json(&["volume", "undelete", "wal"])?;
         west.ok("release data wal --yes")?;
         ensure!(west.last()? == complete);
+        Ok(())
+    })
+}
+
+/// Exports the standby's volume from its disk, while its engine is down.
+fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
+    standby.cluster.engines[0].kill()?;
+    let (disk, image) = (
+        &standby.cluster.engines[0].config.disks[0],
+        standby.cluster.dir().join("image"),
+    );
+    let export: Tool = standby.cluster.cairn().args(["disk", "export"]).arg(disk).arg(words);
+    let ran: Ran = export.arg(&image).run()?;
+    if image.exists() {
+        std::fs::remove_file(image)?;
+    }
+    standby.cluster.start_engines()?;
+    standby.cluster.wait_ready().map(|()| ran)
+}
+
+#[test]
+fn a_standby_is_exported_from_its_disk_only_as_a_complete_round() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        disk_bytes: 256 * MIB,
+        ..alone()
+    };
+    with_sites(&options, |[east, mut west], _| {
+        east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        let idle: Ran = export(&mut west, "data")?;
+        ensure!(idle.code == Some(0), "{}", idle.text());
+        noisy(west.cluster, "spare", 4 * MIB)?;
+        ensure!(
+            noisy(west.cluster, "ballast", 256 * MIB).is_err(),
+            "the disk is not full"
+        );
+        west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
+        east.load(2000)?.stop();
+        east.round()?;
+        ensure!(west.round().is_err(), "the round has found space");
+        let half: Ran = export(&mut west, "data")?;
+        let (_, advice): (&str, &str) = half.stderr.split_once("add @").with_context(|| half.text())?;
+        ensure!(
+            half.code != Some(0) && advice.contains("last complete round"),
+            "{}",
+            half.text()
+        );
+        let whole: Ran = export(
+            &mut west,
+            &format!("data@{}", advice.split(' ').next().unwrap_or_default()),
+        )?;
+        ensure!(whole.code == Some(0), "{}", whole.text());
         Ok(())
     })
 }

@@ -175,6 +175,7 @@ impl<'a> Contents<'a> {
         let snapshot: Option<&Snapshot> = snapshot.map(|word| self.snapshot(volume, word)).transpose()?;
         let (group, region): (GroupId, &'a Region<'a>) = (volume.volume_id, &self.regions[usize::from(volume.region)]);
         self.refuse_half_reverted(region, volume, snapshot)?;
+        snapshot.map_or_else(|| self.refuse_half_a_round(region, volume), |_| Ok(()))?;
         let image: Option<Image<'a>> = region.image(group, snapshot.map(|own| own.snapshot_id));
         let sizes = self.catalogues.records(group).map(|record| record.size_bytes);
         let catalogued_bytes: Option<u64> = sizes.max().filter(|_| snapshot.is_none());
@@ -301,6 +302,27 @@ impl<'a> Contents<'a> {
                 &format!("add @id:{id} for the content that it was to get"),
             ))
         })
+    }
+
+    /// A standby has a snapshot of each complete round. If it differs from the last of them, the next was being applied.
+    fn refuse_half_a_round(&self, region: &'a Region<'a>, volume: &Volume) -> Result<(), Failure> {
+        let group: GroupId = volume.volume_id;
+        let history: Option<History> = region.replicas.get(&group).map(|replica| replica.history());
+        let Some(history) = history.filter(History::is_standby) else {
+            return Ok(());
+        };
+        let remedy: String = match history.snapshots().last() {
+            Some(last) => {
+                let images = region.image(group, None).zip(region.image(group, Some(last.id)));
+                if images.is_some_and(|(now, round)| now.is_same_as(&round)) {
+                    return Ok(());
+                }
+                format!("add @id:{} for its last complete round", last.id)
+            }
+            None => "it has no complete round: export the copy's primary, or restore a backup".to_owned(),
+        };
+        let what: String = format!("{} is a standby, and was in the middle of a round", volume.title());
+        Err(self.refuse(Kind::Precondition, &what, &remedy))
     }
 
     fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {
