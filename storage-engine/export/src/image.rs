@@ -101,7 +101,8 @@ impl Image<'_> {
     pub fn is_same_as(&self, other: &Self) -> bool {
         let mut next: u64 = 0;
         while let Some(leaf) = self.next_leaf(next).into_iter().chain(other.next_leaf(next)).min() {
-            let (own, others): (Vec<(usize, Slot)>, Vec<(usize, Slot)>) = (self.slots(leaf), other.slots(leaf));
+            let own: Vec<(usize, Slot)> = self.slots(leaf);
+            let others: Vec<(usize, Slot)> = other.slots(leaf);
             let slot = |slots: &[(usize, Slot)], at: usize| slots.get(at).map_or(Slot::Hole, |(_, slot)| *slot);
             if (0..own.len().max(others.len())).any(|at| slot(&own, at) != slot(&others, at)) {
                 return false;

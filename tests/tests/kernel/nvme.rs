@@ -52,7 +52,7 @@ fn check(guest: &Machine) -> Result<()> {
         guest,
         &format!("{CAIRN} disk list >/tmp/list; cat /tmp/list; test $(grep -c wear /tmp/list) = 3"),
     )?;
-    println!("{table}");
+    ensure!(table.matches("but failing").count() == 1, "{table}");
     let list: Value = serde_json::from_str(&guest.run(&format!("{CAIRN} disk list -o json"))?)?;
     for (warning, symptoms) in DRIVES {
         let mut healths = list["disks"]

@@ -329,6 +329,12 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
     }
 }
 
+impl Recovered {
+    fn raft_config(&self, shared: &Shared) -> Config {
+        raft_config(self.replica, self.applied, shared)
+    }
+}
+
 impl Group {
     /// Starts a replica from what its log holds.
     pub(crate) fn start(found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
@@ -337,11 +343,7 @@ impl Group {
             counted_to: found.kept_to(),
             is_new: is_new && found.is_founder(),
             fresh: is_new && found.is_founder(),
-            node: raft_node(
-                &raft_config(found.replica, found.applied, shared),
-                found.log,
-                &found.membership,
-            )?,
+            node: raft_node(&found.raft_config(shared), found.log, &found.membership)?,
             durable_revision: found.membership.revision,
             membership: found.membership,
             members_changed: false,
