@@ -2,7 +2,10 @@
 //!
 //! A replica that a salvage has fenced may have the only intact copy of a block, and nobody knows that before the survivor has read all
 //! of its own. So it stays until the volume is rebuilt, or until its disk is needed and the leader has verified its replica with the
-//! donor's help. A replica that was merely replaced left a redundant volume behind. It is asked only if the leader lists lost blocks.
+//! donor's help. A replica that was merely replaced, and left a redundant volume behind, goes at once.
+//!
+//! While the leader lists lost blocks, every donor stays unless its disk is needed. One that cannot supply them now may only have read
+//! errors that pass, and its bytes may be the last that anybody can recover.
 //!
 //! Nothing of this is stored. The donor's engine decides from the catalogue and the leader's report, so a restart of either only
 //! repeats a verification.
@@ -55,9 +58,10 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     let is_rebuilt: bool = volume.replicas.len() >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();
-    let is_useful: bool = donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
+    let is_useful: bool =
+        leader.has_lost_blocks || donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
-    let is_read: bool = !donor.is_fenced || is_rebuilt && volume.replicas.len() > 1;
+    let is_read: bool = volume.replicas.len() > 1 && (is_rebuilt || !donor.is_fenced);
     if is_useful && !is_in_the_way(view, volume, donor) {
         Verdict::Keep
     } else if is_read && !leader.has_lost_blocks {
@@ -73,6 +77,10 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
 fn is_in_the_way(view: &Catalogue, volume: &VolumeRecord, donor: Donor) -> bool {
     donor.is_obstacle
         || view.is_leaving(donor.disk)
+        || view
+            .replacements
+            .get(&donor.disk)
+            .is_some_and(|replacement| !replacement.is_spread())
         || view.node_of(donor.disk).is_some_and(|node| node.drain.retires())
         || volume.members_and_coming().any(|member| member.disk == donor.disk)
 }

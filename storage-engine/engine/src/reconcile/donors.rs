@@ -48,14 +48,7 @@ impl Task for DonorDriver {
         }
         let volumes: Vec<&VolumeRecord> = local.iter().map(|(_, volume, _)| *volume).collect();
         let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, holds| holds).await;
-        let any_fenced: bool = local
-            .iter()
-            .any(|(_, volume, status)| donors::is_fenced(volume, status));
-        let obstacles: BTreeSet<ReplicaId> = if any_fenced {
-            obstacles(engine, kept).await
-        } else {
-            BTreeSet::new()
-        };
+        let obstacles: BTreeSet<ReplicaId> = obstacles(engine, kept).await;
         for (disk, volume, status) in local {
             let donor: Donor = Donor {
                 disk,

@@ -113,12 +113,18 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
     let (keep, verify, drop): (Verdict, Verdict, Verdict) = (Verdict::Keep, Verdict::Verify, Verdict::Drop);
     assert_eq!(verdicts(&scene, true, false), [keep, keep, keep]);
     assert_eq!(verdicts(&scene, true, true), [verify, verify, keep]);
-    assert_eq!(verdicts(&scene, false, false), [drop, verify, keep]);
+    assert_eq!(
+        verdicts(&scene, false, false),
+        [verify, keep, keep],
+        "one replica is left"
+    );
     scene.run(PlacementCommand::EmptyDisk(former.disk));
     assert_eq!(verdicts(&scene, true, false), [verify, verify, drop]);
     scene.run(PlacementCommand::CancelEmptying(former.disk));
     scene.look(0);
     assert_eq!(verdicts(&scene, true, false), [keep, keep, keep], "while it is rebuilt");
     scene.settle();
-    assert_eq!(verdicts(&scene, true, false), [drop, verify, keep]);
+    assert_eq!(verdicts(&scene, true, false), [drop, keep, keep]);
+    assert_eq!(verdicts(&scene, false, false), [drop, keep, keep]);
+    assert_eq!(verdicts(&scene, false, true), [drop, verify, keep]);
 }
