@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
-use cairn_api::units::BLOCK_SIZE;
+use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::checksum::crc32c;
 use cairn_format::entry::{BlockCrcs, EntryHeader};
 use cairn_format::lost::{may_have_placeholder, placeholders};
@@ -13,8 +13,10 @@ use cairn_format::portion::{Portion, RowContent};
 
 use super::Group;
 use crate::disk::Shared;
+use crate::disk::repair::ask::Loss;
+use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::event::Supplied;
-use crate::map::{LocatedBlock, Missing};
+use crate::map::{LocatedBlock, Missing, Slot};
 use crate::mutation::mutated;
 
 /// What a replica remembers about lost blocks, beside its disk's list.
@@ -108,6 +110,46 @@ impl Group {
 
     pub(crate) const fn applied(&self) -> u64 {
         self.applied
+    }
+
+    /// Reads other versions that have the bytes of these listed blocks. A revert that met a read error has left the snapshot's block intact.
+    pub(crate) fn read_twins(&self, shared: &mut Shared, lost: &Loss) {
+        for (offset, wanted) in (0..).zip(&lost.crcs) {
+            let (lba, own): (u64, u64) = (lost.at + offset, lost.block + offset);
+            let twin = |slot: Slot| match slot {
+                Slot::Data { block, crc } if crc == *wanted && block.0 != own => Some(block.0),
+                _ => None,
+            };
+            let is_intact = |block: &u64| !shared.repairs.is_corrupt(*block);
+            if let Ok(Some(block)) = self
+                .map
+                .look(|map| map.slots_at(Lba(lba)).filter_map(twin).find(is_intact))
+            {
+                let (crcs, data): (Vec<u32>, Option<Bytes>) = (vec![*wanted], None);
+                self.find_lost(
+                    shared,
+                    &Loss {
+                        at: lba,
+                        block,
+                        crcs,
+                        data,
+                        ..*lost
+                    },
+                    Consumer::Twin { lba },
+                );
+            }
+        }
+    }
+
+    /// If a leaf was evicted meanwhile, the next round tries again.
+    pub(super) fn twin_read(&self, shared: &mut Shared, lba: u64, outcome: &RepairOutcome) {
+        if let RepairOutcome::Found(blocks) = outcome {
+            let piece = |data: &Bytes| Supplied {
+                blocks: lba..lba + 1,
+                data: data.clone(),
+            };
+            _ = self.supply_lost(shared, &Vec::from_iter(blocks.iter().map(piece)));
+        }
     }
 
     /// Repairs the listed blocks whose checksums these bytes match, and returns their number.

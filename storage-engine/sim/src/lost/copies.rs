@@ -219,7 +219,12 @@ pub(super) fn collect(world: &mut World) {
     world.write_range(0..KEPT);
     world.settle();
     let (version, node): (Version, usize) = ((0, world.model.volume()[&0]), world.members()[0]);
-    world.corrupt(&world.members(), version);
+    for member in world.members() {
+        // An unreadable block would be waited for.
+        for offset in world.places(member, version) {
+            world.cluster.nodes[member].disk.flip(offset);
+        }
+    }
     world.model.lost.insert(version);
     let before: Vec<u64> = world.places(node, version);
     // Each pass leaves some blocks behind, so that no segment empties without collection.

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, LogIndex};
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
-use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubRequest, ScrubStatus};
+use cairn_core::event::{
+    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, ScrubRequest, ScrubStatus,
+};
 use cairn_core::map::Slot;
 use cairn_sim::cluster::{Cluster, SECOND, Setup};
 
@@ -55,6 +57,110 @@ fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
         }
     }
     panic!("the scrub does not end");
+}
+
+fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
+    let mut cluster: Cluster = Cluster::new(Setup {
+        nodes: 1,
+        disk_bytes: 96 << 20,
+        segment_bytes: 2 << 20,
+        ..Setup::new(1)
+    });
+    let spec: GroupSpec = cluster.spec(VOLUME, 1024, 1);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    write(&mut cluster, device, 0..8);
+    (cluster, spec, device)
+}
+
+/// Where the first node has a block, in bytes.
+fn place(cluster: &Cluster, lba: u64) -> u64 {
+    match cluster.nodes[0]
+        .core
+        .as_ref()
+        .unwrap()
+        .map(VOLUME)
+        .unwrap()
+        .slot(Lba(lba))
+    {
+        Slot::Data { block, .. } => block.0 * BLOCK_BYTES,
+        slot => panic!("{slot:?} at block {lba}"),
+    }
+}
+
+fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
+    let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, BLOCK_SIZE);
+    cluster.call(0, device, BlockOp::Read { offset, length }).is_ok()
+}
+
+#[test]
+fn collection_does_not_give_up_a_block_for_read_errors_that_pass() {
+    let (mut cluster, _, device) = sole_replica();
+    let (corrupt, unreadable): (u64, u64) = (place(&cluster, 0), place(&cluster, 1));
+    cluster.nodes[0].disk.flip(corrupt);
+    cluster.nodes[0].disk.spoil(unreadable);
+    // Each pass leaves some blocks behind, so that no segment empties without collection.
+    for first in (8..408).step_by(2) {
+        write(&mut cluster, device, first..first + 256);
+    }
+    assert_ne!(place(&cluster, 0), corrupt, "nothing was collected");
+    cluster.nodes[0].disk.clear_unreadable();
+    assert!(is_readable(&mut cluster, device, 1));
+}
+
+#[test]
+fn a_revert_that_met_a_read_error_is_repaired_from_its_snapshot() {
+    let (mut cluster, spec, device) = sole_replica();
+    let (group, snapshot, target): (GroupId, SnapshotId, SnapshotId) = (VOLUME, SnapshotId(2), SnapshotId(1));
+    cluster
+        .command(
+            0,
+            Command::CreateSnapshot {
+                group,
+                snapshot: target,
+            },
+        )
+        .unwrap();
+    let unreadable: u64 = place(&cluster, 1);
+    let other: BlockOp = BlockOp::Write {
+        offset: BLOCK_BYTES,
+        data: vec![6; BLOCK_SIZE as usize].into(),
+    };
+    assert_eq!(cluster.call(0, device, other), Ok(BlockReply::Done));
+    cluster.close(0, device);
+    cluster.run(Duration::from_secs(1));
+    cluster.nodes[0].disk.spoil(unreadable);
+    cluster
+        .command(
+            0,
+            Command::Detach {
+                spec: spec.clone(),
+                force: true,
+            },
+        )
+        .unwrap();
+    cluster
+        .command(0, Command::History(group, HistoryStep::Revert { snapshot, target }))
+        .unwrap();
+    cluster.run(Duration::from_secs(6));
+    let device: DeviceId = cluster.open(0, &spec);
+    assert!(!is_readable(&mut cluster, device, 1));
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(60));
+    assert!(is_readable(&mut cluster, device, 1));
+}
+
+#[test]
+fn a_lost_block_is_not_counted_again_after_a_restart() {
+    let (mut cluster, ..) = sole_replica();
+    rot(&mut cluster, 0..1, 3);
+    assert_eq!(scrub(&mut cluster, 0).found, 1);
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.await_recovery();
+    cluster.run(Duration::from_secs(5));
+    let damage: DamageCounts = cluster.status(0, VOLUME).damage;
+    assert_eq!((damage.found, scrub(&mut cluster, 0).unrepairable), (0, 1));
 }
 
 #[test]

@@ -244,7 +244,12 @@ impl Shared {
             result => {
                 block.is_damaged = true;
                 let (group, block, crc) = (job.group, block.block, block.crc);
-                self.note_damage(group, block, crc, result.as_deref());
+                if job.consumer == Consumer::Listed {
+                    // It was counted when it was found, perhaps before a restart.
+                    self.repairs.known.damaged(group, block, self.now);
+                } else {
+                    self.note_damage(group, block, crc, result.as_deref());
+                }
             }
         }
         if let Some(job) = self.repairs.asking.jobs.get_mut(&number)

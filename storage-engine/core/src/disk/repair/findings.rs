@@ -2,6 +2,8 @@
 //!
 //! A repair knows a block by its place on the disk, and the list by its birth. Only the map knows both, and its leaf may be evicted.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
@@ -12,6 +14,8 @@ use crate::time::Timestamp;
 
 /// Findings that wait: the blocks of all repairs that can be under way.
 const WAITING_MAX: usize = 4096;
+/// Read errors of a cable, a controller or a hot drive end within this time, and leave the block intact.
+const READ_ERROR_PATIENCE: Duration = Duration::from_secs(3600);
 
 /// What was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,10 +73,17 @@ impl Shared {
         self.repairs.known.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
     }
 
-    /// Whether a block of the disk has been failing for so long that no transient fault explains it.
+    /// Whether a block of the disk has been failing for longer than members are waited for.
     pub(crate) fn has_long_failed(&self, block: u64) -> bool {
         let since: Option<Timestamp> = self.repairs.known.since(block);
         since.is_some_and(|since| self.now.since(since) > PATIENCE)
+    }
+
+    /// Whether a block that has just failed again may be given up for its space. Wrong bytes do not get better, but a read error may pass.
+    pub(crate) fn is_beyond_hope(&self, block: u64, is_readable: bool) -> bool {
+        let patience: Duration = if is_readable { PATIENCE } else { READ_ERROR_PATIENCE };
+        let since: Option<Timestamp> = self.repairs.known.since(block);
+        since.is_some_and(|since| self.now.since(since) > patience)
     }
 
     /// Repairs a listed block with bytes from outside that match its checksum.

@@ -74,6 +74,8 @@ pub(crate) enum Consumer {
     Scrub { serial: u64, is_verifying: bool },
     /// The list of lost blocks, which has them already.
     Listed,
+    /// The listed blocks at this address, for which another version with the same checksum is read.
+    Twin { lba: u64 },
     /// Nobody: what needs them reads them again later.
     Later,
 }

@@ -424,7 +424,7 @@ impl Victim {
         if is_replaced {
             shared.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = self.segment.is_some() && shared.has_long_failed(moving.from);
+        let is_in_the_way: bool = self.segment.is_some() && shared.is_beyond_hope(moving.from, data.is_some());
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
             let data: Bytes = placeholder(moving.crcs[0]);

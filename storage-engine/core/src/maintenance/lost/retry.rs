@@ -106,6 +106,7 @@ impl Retry {
             lba: loss.at + loss.crcs.len() as u64,
             ..cursor
         });
+        group.read_twins(shared, &loss);
         group.find_lost(shared, &loss, Consumer::Listed);
         false
     }
