@@ -39,21 +39,23 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
     refuse_losses(one.disks.iter().filter(|_| args.wait))
 }
 
-/// Fails if the last pass of any of these disks has found blocks that it could not repair.
+/// Fails if the last pass of any of these disks has found blocks that it could not repair, or if the disk lists any.
 fn refuse_losses<'a>(disks: impl Iterator<Item = &'a ScrubView>) -> Result<(), CliError> {
     let loss = |view: &ScrubView| {
-        let blocks: u64 = view
-            .last
-            .as_ref()
-            .map(|pass| pass.unrepairable)
-            .filter(|blocks| *blocks > 0)?;
+        let blocks: u64 = view.last.as_ref().map_or(0, |pass| pass.unrepairable);
+        if blocks == 0 && view.lost_volumes.is_empty() {
+            return None;
+        }
         let names: String = Vec::from_iter(view.lost_volumes.iter().map(|name| format!("'{name}'"))).join(", ");
         let whose: String = match view.lost_volumes.len() {
             0 => String::new(),
             1 => format!(", of volume {names}"),
             _ => format!(", of volumes {names}"),
         };
-        let lost: ByteSize = ByteSize(blocks * BLOCK_BYTES);
+        let lost: String = match blocks {
+            0 => "blocks".to_owned(),
+            _ => ByteSize(blocks * BLOCK_BYTES).to_string(),
+        };
         Some(format!("disk {}:{} has lost {lost}{whose}", view.node, view.path))
     };
     let losses: Vec<String> = disks.filter_map(loss).collect();

@@ -91,6 +91,8 @@ fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()>
         await_listed(cluster, "bad-blocks", 2)?;
         let refused: String = cluster.run(&["volume", "create", "more", "--size", "1MiB"])?.stderr;
         ensure!(refused.contains("its disk is failing"), "{refused}");
+        let refused: String = cluster.run(&["volume", "clone", VOLUME, "twin"])?.stderr;
+        ensure!(refused.contains("which is failing"), "{refused}");
 
         cluster.engines[0].kill()?;
         cluster.engines[0].start()?;

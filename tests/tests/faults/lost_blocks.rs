@@ -108,6 +108,8 @@ fn a_loss_is_shown_across_scrubs_and_restarts_until_nothing_has_the_block() -> R
         cluster.start_engines()?;
         cluster.wait_ready()?;
         lists(cluster, &range(true, &["s"]))?;
+        let without_pass: Ran = cluster.run(&scrub[..2])?;
+        ensure!(without_pass.code == Some(1), "{}", without_pass.text());
         let shown: String = ok(cluster, "volume show v")?.stdout;
         ensure!(shown.contains("1048576   4 KiB  the volume, @s"), "{shown}");
         let config: &Config = &cluster.engines[0].config;

@@ -44,6 +44,7 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
         .into_iter()
         .filter(|own| !catalogue.is_given_up(own.disk.id))
     {
+        refuse_failing(seen, own)?;
         let owed: u64 = targets.owed.all(own.disk.id);
         if targets.spare_bytes(own, owed) < bytes {
             return Err(format!(
@@ -87,6 +88,7 @@ pub fn room_on_own_disks(
     for own in targets.layout.get(&disks) {
         let free: u64 = own.free_bytes.saturating_sub(targets.owed.all(own.disk.id));
         if free < bytes {
+            refuse_failing(seen, own)?;
             return Err(format!(
                 "it writes {}, and disk {} of node {} has {} free: free up space first",
                 ByteSize(bytes),
@@ -146,6 +148,17 @@ pub fn can_arrive(
             sent.group_name(id)
         ))
     })
+}
+
+/// A failing disk counts as having no free space, which must not be given as the reason.
+fn refuse_failing(seen: &Observation, own: &Candidate<'_>) -> Result<(), String> {
+    if seen.failing.contains(&own.disk.id) {
+        return Err(format!(
+            "it would write to disk {} of node {}, which is failing: wait until that is evacuated, or add a disk that can take its replicas",
+            own.disk.path, own.node.name
+        ));
+    }
+    Ok(())
 }
 
 /// The catalogue as it would be with one more request to drain a node.

@@ -41,18 +41,15 @@ pub(super) async fn scrub(
     }
     match summed(&each) {
         Some(scrub) => Ok(Response::new(api::Scrub {
-            lost_volumes: lost_volumes(engine, disk, &scrub).await,
+            lost_volumes: lost_volumes(engine, disk).await,
             ..scrub
         })),
         None => pass_on(engine, request, disk).await,
     }
 }
 
-/// The volumes whose replicas on the disk list lost blocks. That takes a look at every replica, so it waits for a pass with a loss.
-async fn lost_volumes(engine: &Engine, disk: DiskId, scrub: &api::Scrub) -> Vec<String> {
-    if scrub.running.is_some() || scrub.last.is_none_or(|pass| pass.unrepairable == 0) {
-        return Vec::new();
-    }
+/// The volumes whose replicas on the disk list lost blocks, whoever has found them.
+async fn lost_volumes(engine: &Engine, disk: DiskId) -> Vec<String> {
     let (groups, view) = (survey::local_groups(engine, None).await, engine.meta.view());
     let lost = groups
         .iter()
