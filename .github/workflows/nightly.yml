@@ -25,6 +25,7 @@ jobs:
           - --strict --long memory-pressure migrations nfs-failovers
           - --strict --long sim sim-control-plane sim-aged sim-takeovers
           - --strict --long sim-reverts sim-idle sim-capped mutants
+          - --strict --long sim-lost
           - --all --stress
     steps:
       # The previous release is built from the history.
