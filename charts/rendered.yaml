@@ -156,7 +156,7 @@ rules:
     resources: [persistentvolumeclaims]
     verbs: [get, list]
   - apiGroups: [""]
-    resources: [persistentvolumes]
+    resources: [namespaces, persistentvolumes]
     verbs: [get]
   - apiGroups: [events.k8s.io]
     resources: [events]
@@ -262,6 +262,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims, persistentvolumes]
     verbs: [get]
+  # A namespace that is created again does not own its predecessor's deleted volumes and backups.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
   # A blank device may be another driver's volume.
   - apiGroups: [""]
     resources: [persistentvolumes]
