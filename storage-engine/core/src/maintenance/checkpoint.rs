@@ -65,6 +65,7 @@ use cairn_format::table::{LEAF_BYTES, Table};
 use cairn_format::transfer::CatchingUp;
 
 use crate::disk::Shared;
+use crate::disk::space::checkpointed::LogOrigin;
 use crate::disk::space::head::Head;
 use crate::disk::space::retired::RetiredMaps;
 use crate::event::{CheckpointReport, IoId, Report};
@@ -314,7 +315,7 @@ impl Checkpoints {
         shared
             .checkpointed
             .set(self.generation, &under.chunks, under.table.directory.as_ref());
-        shared.checkpointed.freed.clone_from(&under.table.freed);
+        shared.checkpointed.origin = Some(LogOrigin::new(under.plan.begins, &under.table));
         self.next_for_index = shared.now.after(INDEX_PAUSE);
         let cut = shared.log.begin_at(under.plan.begins);
         let sequence = shared.log.next_sequence();

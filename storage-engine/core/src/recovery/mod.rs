@@ -20,7 +20,7 @@ use self::replay::Replay;
 use crate::config::CoreConfig;
 use crate::disk::pager::{Arrival, PageRead};
 use crate::disk::repair::lost::LostList;
-use crate::disk::space::checkpointed::CheckpointChunks;
+use crate::disk::space::checkpointed::{CheckpointChunks, LogOrigin};
 use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
 use crate::group::{Group, Recovered};
 use crate::log::recovery::{LogOutcome, LogRead, LogStart, LogSummary, Recovery, Rows};
@@ -46,7 +46,7 @@ struct Reading {
     chunks: Vec<ChunkPlace>,
     sweep: Sweep,
     lost_blocks: LostList,
-    freed: Vec<(u32, u32)>,
+    origin: Option<LogOrigin>,
     /// What it says of the segments whose headers are not read.
     uses: Vec<Option<SegmentUse>>,
     replay: Replay,
@@ -167,7 +167,7 @@ impl Recovering {
         let last = chunks.first().copied();
         let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
         checkpointed.set(reading.generation, &chunks, reading.sweep.directory.as_ref());
-        checkpointed.freed = reading.freed;
+        checkpointed.origin = reading.origin;
         let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.is_to_replace);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
@@ -209,19 +209,14 @@ impl Reading {
             segments: loaded.segments,
             discarded: DiscardedMaps::default(),
         };
-        let mut start = LogStart::default();
+        let origin: Option<LogOrigin> = loaded.place.map(|place| LogOrigin::new(place.begins, &loaded.table));
+        let mut start: LogStart = origin
+            .as_ref()
+            .map(|own| own.start(geometry.segment_count))
+            .unwrap_or_default();
         let mut replay = Replay::new(seeded, footprint);
         let mut uses: Vec<Option<SegmentUse>> = loaded.uses;
         if let Some(place) = loaded.place {
-            let segments = |ranges: &[(u32, u32)]| -> BTreeSet<u32> {
-                ranges
-                    .iter()
-                    .flat_map(|(first, count)| *first..first.saturating_add(*count).min(geometry.segment_count))
-                    .collect()
-            };
-            start.begins = Some(place.begins);
-            start.durable_upto = loaded.table.durable_upto();
-            (start.free, start.freed) = (Some(segments(&loaded.table.free)), segments(&loaded.table.freed));
             for segment in start.free.iter().flatten() {
                 uses.get_mut(*segment as usize).map(Option::take);
             }
@@ -241,7 +236,7 @@ impl Reading {
             chunks: loaded.chunks,
             sweep: loaded.sweep,
             lost_blocks: LostList::from_table(&loaded.table.lost),
-            freed: loaded.table.freed.clone(),
+            origin,
             uses,
             replay,
             leaves: BTreeMap::new(),

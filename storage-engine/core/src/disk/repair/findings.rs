@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
 
-use super::ask::PATIENCE;
+use super::ask::{Loss, PATIENCE};
 use crate::disk::Shared;
 use crate::time::Timestamp;
 
@@ -62,6 +62,17 @@ impl Shared {
         }
     }
 
+    /// These blocks were read intact. Any that are listed had a read error that has passed.
+    pub(crate) fn note_intact(&mut self, read: &Loss) {
+        for offset in 0..read.crcs.len() as u64 {
+            let lba: Option<u64> = address(read.source, read.at + offset);
+            if lba.is_some_and(|lba| self.repairs.lost.births_at(read.group, lba).next().is_some()) {
+                self.repairs.known.healed(read.block + offset);
+                self.note_finding(read.group, lba, read.block + offset, Verdict::Intact);
+            }
+        }
+    }
+
     /// A placeholder was read at this block of the disk.
     pub(crate) fn note_placeholder(&mut self, group: GroupId, block: u64) {
         self.repairs.known.damaged(group, block, self.now);
@@ -75,15 +86,17 @@ impl Shared {
 
     /// Whether a block of the disk has been failing for longer than members are waited for.
     pub(crate) fn has_long_failed(&self, block: u64) -> bool {
-        let since: Option<Timestamp> = self.repairs.known.since(block);
-        since.is_some_and(|since| self.now.since(since) > PATIENCE)
+        self.has_failed_for(block, PATIENCE)
     }
 
     /// Whether a block that has just failed again may be given up for its space. Wrong bytes do not get better, but a read error may pass.
     pub(crate) fn is_beyond_hope(&self, block: u64, is_readable: bool) -> bool {
-        let patience: Duration = if is_readable { PATIENCE } else { READ_ERROR_PATIENCE };
+        self.has_failed_for(block, if is_readable { PATIENCE } else { READ_ERROR_PATIENCE })
+    }
+
+    fn has_failed_for(&self, block: u64, time: Duration) -> bool {
         let since: Option<Timestamp> = self.repairs.known.since(block);
-        since.is_some_and(|since| self.now.since(since) > patience)
+        since.is_some_and(|since| self.now.since(since) > time)
     }
 
     /// Repairs a listed block with bytes from outside that match its checksum.

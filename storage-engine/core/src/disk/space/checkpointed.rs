@@ -1,16 +1,51 @@
 //! Where the table and the directory of the last durable checkpoint are, so that they can be scrubbed, and whether another one is owed.
 
+use cairn_format::anchor::LogBeginning;
 use cairn_format::directory::{Directory, DirectoryChunk};
+use cairn_format::table::Table;
 
 use super::head::ChunkPlace;
+use crate::log::recovery::LogStart;
+
+/// Where a checkpoint has a start look for the log.
+pub(crate) struct LogOrigin {
+    begins: LogBeginning,
+    /// [`Table::free`] and [`Table::freed`].
+    free: Vec<(u32, u32)>,
+    freed: Vec<(u32, u32)>,
+    durable_upto: u64,
+}
+
+impl LogOrigin {
+    pub(crate) fn new(begins: LogBeginning, table: &Table) -> Self {
+        Self {
+            begins,
+            free: table.free.clone(),
+            freed: table.freed.clone(),
+            durable_upto: table.durable_upto(),
+        }
+    }
+
+    /// On a disk with so many segments.
+    pub(crate) fn start(&self, segment_count: u32) -> LogStart {
+        let segments = |(first, count): &(u32, u32)| *first..first.saturating_add(*count).min(segment_count);
+        LogStart {
+            begins: Some(self.begins),
+            free: Some(self.free.iter().flat_map(segments).collect()),
+            freed: self.freed.iter().flat_map(segments).collect(),
+            durable_upto: self.durable_upto,
+            skipped: Vec::new(),
+        }
+    }
+}
 
 /// What a start would read of the last durable checkpoint.
 #[derive(Default)]
 pub(crate) struct CheckpointChunks {
     /// Each with the generation of the checkpoint that wrote it, in ascending order.
     pub(crate) chunks: Vec<(u64, ChunkPlace)>,
-    /// The segments that it freed, as ranges: the first and their count. A start searches past them.
-    pub(crate) freed: Vec<(u32, u32)>,
+    /// `None` before the first checkpoint.
+    pub(crate) origin: Option<LogOrigin>,
     /// One is damaged, and no checkpoint has begun since.
     pub(crate) is_damaged: bool,
     /// The generation of the last durable checkpoint, of the last one that began, and of the one that somebody waits for.

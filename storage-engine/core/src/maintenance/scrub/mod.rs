@@ -8,8 +8,9 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. The commands in the meta group's log count as its blocks. All that a start reads comes first
-//! ([`structures`]), and the pass ends only when its repairs are durable ([`ending`]). So after a clean scrub, a start succeeds.
+//! pass may or may not be included. The commands in the meta group's log count as its blocks. What a start reads comes first
+//! ([`structures`]), and the space that it searches last ([`unused`]), once all repairs are durable ([`ending`]). So after a clean scrub,
+//! a start succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! # Why it is safe
@@ -55,6 +56,7 @@ use ending::Ending;
 use pass::{Batch, Found, Pass, READ_BYTES_MIN, ScrubStep};
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use superblocks::SuperblockScrub;
+use unused::UnusedScrub;
 
 /// The pace of a pass that was asked for where none is set, in bytes a second.
 const ASKED_BYTES_PER_S: u64 = 32 << 20;
@@ -71,6 +73,18 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 const POLL_AFTER: Duration = Duration::from_millis(2);
 /// A pass waits while so many write-backs do, or they would overflow and be dropped.
 const WRITE_BACKS_WAITING_MAX: usize = 1024;
+/// Unused space that is still unreadable after so many rounds counts as unrepairable: the drive does not remap it.
+const UNUSED_ROUNDS_MAX: u32 = 8;
+
+/// How far a pass has made the disk fit for a start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fitness {
+    Fit,
+    /// No checkpoint has replaced the corrupt structures.
+    NotReplaced,
+    /// A start would search space that cannot be read.
+    Unreadable,
+}
 
 /// The scrubbing of one disk.
 pub(crate) struct Scrub {
@@ -156,12 +170,12 @@ impl Scrub {
             self.begin(shared, groups, self.settings.bytes_per_s);
         }
         if self.pass.as_ref().is_some_and(|pass| shared.now >= pass.next) {
-            self.read_next(shared, groups);
-            self.end_if_durable(shared, stopped as u64);
+            self.read_next(shared, groups, stopped as u64);
+            self.go_on_if_durable(shared, stopped as u64);
         }
     }
 
-    fn read_next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) {
+    fn read_next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, stopped: u64) {
         let now = shared.now;
         let Some(pass) = self.pass.as_mut().filter(|pass| matches!(pass.step, ScrubStep::Ready)) else {
             return;
@@ -172,11 +186,19 @@ impl Scrub {
         } else {
             pass.next
         };
-        if let Some(ReadRange { offset, length }) = pass.structures.as_mut().and_then(|own| own.next(shared, groups)) {
+        let structure: Option<ReadRange> = pass.structures.as_mut().and_then(|own| own.next(shared, groups));
+        if let Some(ReadRange { offset, length }) = structure.or_else(|| pass.unused.as_ref()?.next()) {
             self.serial += 1;
             (pass.step, pass.next) = (ScrubStep::ReadingStructures, since.after(pass.time_for(length)));
             let (group, serial): (GroupId, u64) = (GroupId(0), self.serial);
             return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
+        }
+        if let Some(unused) = pass.unused.take() {
+            return match unused.has_found {
+                true if pass.unused_rounds < UNUSED_ROUNDS_MAX => pass.step = ScrubStep::Ending(Ending::new(now)),
+                true => self.end(shared, Fitness::Unreadable, stopped),
+                false => self.end(shared, Fitness::Fit, stopped),
+            };
         }
         pass.structures.take_if(|structures| structures.is_done());
         if pass.structures.is_some() || shared.repairs.write_backs() > WRITE_BACKS_WAITING_MAX {
@@ -212,7 +234,7 @@ impl Scrub {
         });
     }
 
-    fn end_if_durable(&mut self, shared: &mut Shared, stopped: u64) {
+    fn go_on_if_durable(&mut self, shared: &mut Shared, stopped: u64) {
         let Some(pass) = &mut self.pass else { return };
         let ScrubStep::Ending(ending) = &mut pass.step else {
             return;
@@ -224,6 +246,15 @@ impl Scrub {
             pass.next = shared.now.after(POLL_AFTER);
             return;
         };
+        if is_repaired && pass.only.is_none() {
+            (pass.unused, pass.step) = (Some(UnusedScrub::new(shared)), ScrubStep::Ready);
+            pass.unused_rounds += 1;
+        } else {
+            self.end(shared, Fitness::NotReplaced, stopped);
+        }
+    }
+
+    fn end(&mut self, shared: &mut Shared, fitness: Fitness, stopped: u64) {
         let Some(pass) = self.pass.take().filter(|pass| pass.only.is_none()) else {
             return;
         };
@@ -231,12 +262,13 @@ impl Scrub {
             shared.repairs.lost.complete();
         }
         let mut report: ScrubReport = pass.report(shared);
-        let repaired: u64 = pass.corrupt_structures * u64::from(is_repaired);
+        let repaired: u64 = pass.corrupt_structures * u64::from(fitness != Fitness::NotReplaced);
+        let unreadable: u64 = u64::from(fitness == Fitness::Unreadable);
         let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
         let superblocks: DamageCounts = self.superblocks.damage;
-        report.damage.found += superblocks.found + stopped;
+        report.damage.found += superblocks.found + unreadable + stopped;
         report.damage.repaired += superblocks.repaired + repaired;
-        report.damage.unrepairable += superblocks.unrepairable + unrepaired + stopped;
+        report.damage.unrepairable += superblocks.unrepairable + unrepaired + unreadable + stopped;
         let disk = shared.config.disk;
         tracing::info!(
             %disk, blocks = report.blocks, found = report.damage.found, repaired = report.damage.repaired,
@@ -266,6 +298,7 @@ impl Scrub {
                 .as_mut()
                 .is_some_and(|own| own.read(shared, groups, result));
             pass.corrupt_structures += u64::from(is_corrupt);
+            pass.unused.iter_mut().for_each(|own| own.read(shared, result));
             return;
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {
@@ -276,7 +309,12 @@ impl Scrub {
             return;
         };
         *found = match result {
-            Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(shared.seeded, ScrubUnchecked) => Found::Whole,
+            Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(shared.seeded, ScrubUnchecked) => {
+                if shared.repairs.lost.has(stretch.group) {
+                    shared.note_intact(&stretch.loss(None));
+                }
+                Found::Whole
+            }
             result => Found::Damaged(result.as_ref().ok().cloned()),
         };
         if !batch.stretches.iter().any(|(_, found)| matches!(found, Found::Nothing)) {

@@ -10,6 +10,7 @@ use cairn_api::units::Lba;
 use super::ending::Ending;
 use super::stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use super::structures::Structures;
+use super::unused::UnusedScrub;
 use crate::disk::Shared;
 use crate::event::{DamageCounts, ScrubReport};
 use crate::group::Group;
@@ -48,6 +49,7 @@ pub(super) struct Batch {
 
 pub(super) enum ScrubStep {
     Ready,
+    /// Of the structures, or of the unused space.
     ReadingStructures,
     Reading(Batch),
     /// A block of the first stretch is being repaired.
@@ -62,6 +64,9 @@ pub(super) struct Pass {
     pub(super) only: Option<GroupId>,
     /// Until they are read.
     pub(super) structures: Option<Structures>,
+    /// While it is read, and how often that has begun.
+    pub(super) unused: Option<UnusedScrub>,
+    pub(super) unused_rounds: u32,
     origin: ScrubPlace,
     at: ScrubPlace,
     has_wrapped: bool,
@@ -89,6 +94,8 @@ impl Pass {
             bytes_per_s,
             only,
             structures: only.is_none().then(|| Structures::new(shared)),
+            unused: None,
+            unused_rounds: 0,
             origin,
             at: origin,
             has_wrapped: false,

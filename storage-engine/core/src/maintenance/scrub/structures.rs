@@ -1,4 +1,4 @@
-//! The first part of a pass: everything that a start reads. Whatever is corrupt there is replaced from memory.
+//! The first part of a pass: the structures that a start reads. Whatever is corrupt there is replaced from memory.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use super::anchors::AnchorScrub;
 use super::chunks::ChunkScrub;
 use super::headers::HeaderScrub;
 use super::pages::PageScrub;
-use super::unused::UnusedScrub;
 use crate::disk::Shared;
 use crate::event::{DiskFault, ReadRange};
 use crate::group::Group;
@@ -19,7 +18,6 @@ enum Part {
     Headers,
     Chunks,
     Anchors,
-    Unused,
     Pages,
 }
 
@@ -28,7 +26,6 @@ pub(super) struct Structures {
     headers: HeaderScrub,
     chunks: ChunkScrub,
     anchors: AnchorScrub,
-    unused: UnusedScrub,
     pages: PageScrub,
     /// Whose read is under way.
     part: Part,
@@ -40,7 +37,6 @@ impl Structures {
             headers: HeaderScrub::new(shared),
             chunks: ChunkScrub::new(shared),
             anchors: AnchorScrub::default(),
-            unused: UnusedScrub::new(shared),
             pages: PageScrub::new(shared),
             part: Part::Headers,
         }
@@ -52,7 +48,6 @@ impl Structures {
             .or_else(|| Some((Part::Headers, self.headers.next(shared)?)))
             .or_else(|| Some((Part::Chunks, self.chunks.next(shared)?)))
             .or_else(|| Some((Part::Anchors, self.anchors.next(shared)?)))
-            .or_else(|| Some((Part::Unused, self.unused.next(shared)?)))
             .or_else(|| Some((Part::Pages, self.pages.next(shared, groups)?)))?;
         self.part = part;
         Some(range)
@@ -73,10 +68,6 @@ impl Structures {
             Part::Headers => self.headers.read(shared, result),
             Part::Chunks => self.chunks.read(shared, result),
             Part::Anchors => self.anchors.read(shared, result),
-            Part::Unused => {
-                self.unused.read(shared, result);
-                false
-            }
             Part::Pages => self.pages.read(shared, groups, result),
         }
     }

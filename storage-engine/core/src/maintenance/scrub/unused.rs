@@ -4,6 +4,13 @@
 //! unreadable, because acknowledged frames might be there. A running core knows that none are. So it overwrites such a block with
 //! zeros, which makes the drive remap it, or moves the log out of its segment.
 //!
+//! Where a start searches depends on all that it finds on the way. So the scrub runs a start's own [`Recovery`] of the log, and makes its
+//! reads. It drops the records and the outcome, which mean nothing while the log is being written. It also reads the next free segments,
+//! in case the log moves on.
+//!
+//! The search changes with every checkpoint, so this is the last part of a pass. A repair takes another checkpoint, and may
+//! leave its bad block in a segment that is searched next. So the part is repeated until it can read everything.
+//!
 //! # Why the zeros are safe
 //! They go only to a block that has just failed twice on its own, and only to one of these:
 //! - A block of a segment that nothing durable refers to. A free one is retired first, and so is not reused before the write has ended.
@@ -13,119 +20,128 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_format::frame;
-use cairn_format::segment::SegmentHeader;
 use cairn_format::superblock::Geometry;
 
 use crate::disk::Shared;
 use crate::disk::space::segments::Role;
-use crate::event::{DiskFault, ReadRange};
+use crate::event::{DiskFault, IoId, ReadRange};
+use crate::log::recovery::{LogRead, LogStart, READ_BYTES_MAX, RecoveredRecord, Recovery, RecoverySink};
 use crate::mutation::mutated;
 
-const READ_BYTES_MAX: u32 = 256 << 10;
 /// A start searches the next free segment. The second takes its place if the log moves on.
 const NEXT_SEGMENTS: usize = 2;
 
+/// Why something is read.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Recovery(IoId),
+    NextSegment,
+    /// A block of a read that has failed, by the number of the attempt.
+    Probe(u32),
+}
+
+struct Discard;
+
+impl RecoverySink for Discard {
+    fn record(&mut self, _: RecoveredRecord) {}
+}
+
 /// See the module.
 pub(super) struct UnusedScrub {
-    /// The segment whose header is next; `None` after the last.
-    next_header: Option<u32>,
-    without_header: BTreeSet<u32>,
-    /// The segments that are read whole.
-    planned: BTreeSet<u32>,
-    /// What is left to be read, each with the number of its attempt. The first is under way.
-    reads: VecDeque<(ReadRange, u32)>,
+    recovery: Box<Recovery>,
+    last_io: u64,
+    /// What is left to be read. The first is under way.
+    reads: VecDeque<(ReadRange, Purpose)>,
+    /// The offsets of the blocks that were probed.
+    probed: BTreeSet<u64>,
+    /// A block has failed twice on its own.
+    pub(super) has_found: bool,
 }
 
 impl UnusedScrub {
     pub(super) fn new(shared: &Shared) -> Self {
-        Self {
-            next_header: Some(0).filter(|_| !mutated!(shared.seeded, ScrubSkipsUnused)),
-            without_header: BTreeSet::new(),
-            planned: BTreeSet::new(),
+        let geometry: Geometry = shared.config.geometry;
+        let origin = shared.checkpointed.origin.as_ref();
+        let start: LogStart = origin.map(|own| own.start(geometry.segment_count)).unwrap_or_default();
+        let mut scrub: Self = Self {
+            recovery: Box::new(Recovery::new(shared.config.disk, geometry, start)),
+            last_io: 0,
             reads: VecDeque::new(),
+            probed: BTreeSet::new(),
+            has_found: false,
+        };
+        if mutated!(shared.seeded, ScrubSkipsUnused) {
+            return scrub;
         }
+        scrub.drive(|recovery, mut ids, out| recovery.start(&mut ids, out));
+        for segment in shared.log.free_segments_in_order().take(NEXT_SEGMENTS) {
+            let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
+            for offset in (first..end).step_by(READ_BYTES_MAX as usize) {
+                let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
+                scrub
+                    .reads
+                    .push_back((ReadRange { offset, length }, Purpose::NextSegment));
+            }
+        }
+        scrub
+    }
+
+    /// Takes the recovery a step further, and queues its reads.
+    fn drive(&mut self, step: impl FnOnce(&mut Recovery, &mut dyn FnMut() -> IoId, &mut Vec<LogRead>)) {
+        let mut out: Vec<LogRead> = Vec::new();
+        let mut next_io = || {
+            self.last_io += 1;
+            IoId(self.last_io)
+        };
+        step(&mut self.recovery, &mut next_io, &mut out);
+        let read = |LogRead { io, offset, length }| (ReadRange { offset, length }, Purpose::Recovery(io));
+        self.reads.extend(out.into_iter().map(read));
     }
 
     /// What to read next; `None` when all was read.
-    pub(super) fn next(&mut self, shared: &Shared) -> Option<ReadRange> {
-        let geometry: Geometry = shared.config.geometry;
-        if let Some(segment) = self.next_header.filter(|_| self.reads.is_empty()) {
-            self.next_header = (segment < geometry.segment_count).then_some(segment + 1);
-            match self.next_header {
-                Some(_) => self.reads.push_back((block_at(geometry.segment_offset(segment)), 1)),
-                None => self.plan_search(shared),
-            }
-        }
+    pub(super) fn next(&self) -> Option<ReadRange> {
         self.reads.front().map(|(range, _)| *range)
     }
 
-    /// Plans the segments that a start searches if the log ends where it is now.
-    fn plan_search(&mut self, shared: &Shared) {
-        let last = shared.log.beginning(shared.log.window_len().saturating_sub(1));
-        self.plan(shared, last.map(|last| last.segment));
-        self.plan_among(shared, &shared.log.free_segments_in_order().collect::<Vec<u32>>());
-    }
-
-    /// Of these free segments a start searches the first, the first that was free before the last checkpoint, and the first without a header.
-    fn plan_among(&mut self, shared: &Shared, free: &[u32]) {
-        let was_free = |segment: &&u32| {
-            let mut freed = shared.checkpointed.freed.iter();
-            !freed.any(|(first, count)| (*first..first + count).contains(segment))
-        };
-        let headless: Option<&u32> = free.iter().find(|own| self.without_header.contains(own));
-        let segments = free.iter().take(NEXT_SEGMENTS).chain(free.iter().find(was_free));
-        self.plan(shared, segments.chain(headless).copied());
-    }
-
-    fn plan(&mut self, shared: &Shared, segments: impl IntoIterator<Item = u32>) {
-        let geometry: Geometry = shared.config.geometry;
-        for segment in segments.into_iter().filter(|segment| self.planned.insert(*segment)) {
-            let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
-            for offset in (first + BLOCK_BYTES..end).step_by(READ_BYTES_MAX as usize) {
-                let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
-                self.reads.push_back((ReadRange { offset, length }, 1));
-            }
-        }
-    }
-
-    /// A start goes on behind a segment that has frames but no header.
-    fn follow(&mut self, shared: &Shared, segment: u32, bytes: &[u8]) {
-        let is_frame = |block: &[u8]| frame::header_bytes_of(block).is_ok();
-        if self.without_header.contains(&segment) && bytes.chunks(BLOCK_SIZE as usize).any(is_frame) {
-            self.without_header.remove(&segment);
-            let behind = shared.log.free_segments_in_order().skip_while(|own| *own != segment);
-            self.plan_among(shared, &behind.skip(1).collect::<Vec<u32>>());
-        }
-    }
-
     pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
-        let Some((range, attempt)) = self.reads.pop_front() else {
+        let Some((range, purpose)) = self.reads.pop_front() else {
             return;
         };
-        let segment: u32 = shared.segments.segment_of(range.offset / BLOCK_BYTES);
-        let is_header: bool = range.offset == shared.config.geometry.segment_offset(segment);
-        if is_header && !result.as_ref().is_ok_and(|bytes| SegmentHeader::decode(bytes).is_ok()) {
-            self.without_header.insert(segment);
-        }
-        match result {
-            Ok(bytes) => self.follow(shared, segment, bytes),
-            Err(DiskFault::Short { .. }) => {}
-            Err(_) if range.length > BLOCK_SIZE => {
-                for offset in (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize) {
-                    self.reads.push_front((block_at(offset), 1));
-                }
+        match (result, purpose) {
+            (Ok(_) | Err(DiskFault::Short { .. }), _) => {}
+            (Err(_), Purpose::Probe(1)) => self.reads.push_front((range, Purpose::Probe(2))),
+            (Err(fault), Purpose::Probe(_)) => {
+                self.has_found = true;
+                replace(shared, range.offset, fault);
             }
-            Err(_) if attempt == 1 => self.reads.push_front((range, 2)),
-            Err(_) if shared.log.ordinal(range.offset).is_some() => shared.header_damaged(range.offset),
-            Err(fault) => {
-                let is_unused: bool = retire_if_free(shared, segment);
-                if is_unused || (is_header && shared.segments.role(segment) != Role::Free) {
-                    tracing::warn!(disk = %shared.config.disk, offset = range.offset, %fault, "an unused block is unreadable: overwriting it");
-                    shared.clear_block(range.offset / BLOCK_BYTES);
+            (Err(_), Purpose::Recovery(_) | Purpose::NextSegment) => {
+                let offsets = (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize);
+                for offset in offsets.filter(|offset| self.probed.insert(*offset)) {
+                    self.reads.push_front((block_at(offset), Purpose::Probe(1)));
                 }
             }
         }
+        if let Purpose::Recovery(io) = purpose {
+            self.drive(|recovery, mut ids, out| {
+                drop(recovery.completed(io, result.clone(), &mut ids, out, &mut Discard))
+            });
+        }
+    }
+}
+
+/// Sees to it that a start does not meet this unreadable block.
+fn replace(shared: &mut Shared, offset: u64, fault: &DiskFault) {
+    if shared.log.ordinal(offset).is_some() {
+        return shared.header_damaged(offset);
+    }
+    let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
+    let is_header: bool = offset == shared.config.geometry.segment_offset(segment);
+    if retire_if_free(shared, segment) || (is_header && shared.segments.role(segment) != Role::Free) {
+        tracing::warn!(disk = %shared.config.disk, offset, %fault, "an unused block is unreadable: overwriting it");
+        shared.clear_block(offset / BLOCK_BYTES);
+    } else {
+        // The last checkpoint may list the segment as free, and have a start search it.
+        shared.checkpointed.request();
     }
 }
 
