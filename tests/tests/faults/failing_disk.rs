@@ -1,13 +1,12 @@
 //! A disk that still serves shows that it will not for long. It is reported and evacuated.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::fs::{self, File};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
 use crate::scene::{self, PATIENCE, VOLUME};
@@ -76,17 +75,13 @@ fn the_only_replica_leaves_a_disk_whose_file_was_replaced() -> Result<()> {
 #[test]
 fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()> {
     with_fresh(&options(), |cluster| {
-        let (disk, wanted): (PathBuf, Vec<u8>) = (fill(cluster, "3")?, block());
-        let places: Vec<u64> = wait::until("the disk has all blocks", PATIENCE, || {
-            let bytes: Vec<u8> = fs::read(&disk)?;
-            let blocks = (0..).step_by(BLOCK).zip(bytes.chunks_exact(BLOCK));
-            let places: Vec<u64> = blocks.filter(|(_, own)| *own == wanted).map(|(at, _)| at).collect();
-            ensure!(places.len() >= BLOCKS, "it has {}", places.len());
-            Ok(places)
+        let disk: PathBuf = fill(cluster, "3")?;
+        wait::until("the disk has all blocks", PATIENCE, || {
+            let count: usize = rot::places(&disk, &block())?.len();
+            ensure!(count >= BLOCKS, "it has {count}");
+            Ok(())
         })?;
-        let file: File = OpenOptions::new().write(true).open(&disk)?;
-        places.into_iter().try_for_each(|at| file.write_all_at(b"rot", at))?;
-        file.sync_all()?;
+        rot::corrupt(&disk, &block())?;
         cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
         await_listed(cluster, "bad-blocks", 2)?;
         let refused: String = cluster.run(&["volume", "create", "more", "--size", "1MiB"])?.stderr;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::scene::{self, PATIENCE, VOLUME};
 
 /// Where the block that rots is in its volume.
-const OFFSET: u64 = 1 << 20;
+pub(crate) const OFFSET: u64 = 1 << 20;
 
 pub(crate) fn options() -> ClusterOptions {
     ClusterOptions {
@@ -62,7 +62,7 @@ fn write_block(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 }
 
 /// Waits until the volume lists these ranges, and the status agrees.
-fn lists(cluster: &Cluster, ranges: &Value) -> Result<()> {
+pub(crate) fn lists(cluster: &Cluster, ranges: &Value) -> Result<()> {
     wait::until(&format!("the lost ranges are {ranges}"), PATIENCE, || {
         let volume: Value = cluster.volume(VOLUME)?;
         ensure!(
@@ -70,7 +70,10 @@ fn lists(cluster: &Cluster, ranges: &Value) -> Result<()> {
             "{volume}"
         );
         let status: String = cluster.run(&["status"])?.text();
-        let is_told: bool = status.contains("BlocksLost: 1 volume has lost blocks: v");
+        let names = status.lines().filter_map(|line| line.split_once(" lost blocks: "));
+        let is_told: bool = names
+            .flat_map(|(_, names)| names.split(", "))
+            .any(|name| name == VOLUME);
         ensure!(
             is_told != ranges.is_null() && is_told == status.contains("BlocksLost"),
             "{status}"
@@ -79,11 +82,11 @@ fn lists(cluster: &Cluster, ranges: &Value) -> Result<()> {
     })
 }
 
-fn range(in_volume: bool, snapshots: &[&str]) -> Value {
+pub(crate) fn range(in_volume: bool, snapshots: &[&str]) -> Value {
     json!([{"offset_bytes": OFFSET, "length_bytes": 4096, "in_volume": in_volume, "snapshots": snapshots}])
 }
 
-fn is_intact(cluster: &Cluster, engine: usize) -> Result<()> {
+pub(crate) fn is_intact(cluster: &Cluster, engine: usize) -> Result<()> {
     wait::until("the block can be read", PATIENCE, || {
         ensure!(client(cluster, engine)?.read(OFFSET, 4096)? == rot::marked(1));
         Ok(())
@@ -95,31 +98,37 @@ fn a_loss_is_shown_across_scrubs_and_restarts_until_nothing_has_the_block() -> R
     with_fresh(&options(), |cluster| {
         ok(cluster, "volume create v --size 4MiB --replicas 1 --near a")?;
         write_block(cluster, &[0])?;
-        ok(cluster, "snapshot create v --name s")?;
-        rot::corrupt(&disk(cluster, 0), &rot::marked(1))?;
-        let id: String = cluster.disk_id(0)?;
-        let scrub: [&str; 6] = ["disk", "scrub", &id, "--rate", "1GiB", "--wait"];
-        for line in [&scrub[..], &scrub, &scrub[..2]] {
-            let ran: Ran = cluster.run(line)?;
-            let is_named: bool = ran.stderr.contains("has lost 4 KiB, of volume 'v'");
-            ensure!(ran.code == Some(1) && is_named, "{}", ran.text());
-        }
-        cluster.engines[0].terminate(PATIENCE)?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
-        lists(cluster, &range(true, &["s"]))?;
-        let without_pass: Ran = cluster.run(&scrub[..2])?;
-        ensure!(without_pass.code == Some(1), "{}", without_pass.text());
-        let shown: String = ok(cluster, "volume show v")?.stdout;
-        ensure!(shown.contains("1048576   4 KiB  the volume, @s"), "{shown}");
-        let config: &Config = &cluster.engines[0].config;
-        ensure!(Page::fetch(config.at(config.metrics))?.sum("cairn_volume_lost_bytes") == Some(4096.0));
-        client(cluster, 0)?.write(OFFSET, &[1; 4096])?;
-        lists(cluster, &range(false, &["s"]))?;
-        ok(cluster, "snapshot delete v s --now")?;
-        lists(cluster, &Value::Null)?;
-        ok(cluster, "disk scrub").map(drop)
+        let disk: PathBuf = disk(cluster, 0);
+        shows_loss_until_it_is_gone(cluster, || rot::corrupt(&disk, &rot::marked(1)))
     })
+}
+
+/// The volume's only replica is on the first engine, where `lose` takes the block at [`OFFSET`].
+pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOnce() -> Result<()>) -> Result<()> {
+    ok(cluster, "snapshot create v --name s")?;
+    lose()?;
+    let id: String = cluster.disk_id(0)?;
+    let scrub: [&str; 6] = ["disk", "scrub", &id, "--rate", "1GiB", "--wait"];
+    for line in [&scrub[..], &scrub, &scrub[..2]] {
+        let ran: Ran = cluster.run(line)?;
+        let is_named: bool = ran.stderr.contains("has lost 4 KiB, of volume 'v'");
+        ensure!(ran.code == Some(1) && is_named, "{}", ran.text());
+    }
+    cluster.engines[0].terminate(PATIENCE)?;
+    cluster.start_engines()?;
+    cluster.wait_ready()?;
+    lists(cluster, &range(true, &["s"]))?;
+    let without_pass: Ran = cluster.run(&scrub[..2])?;
+    ensure!(without_pass.code == Some(1), "{}", without_pass.text());
+    let shown: String = ok(cluster, "volume show v")?.stdout;
+    ensure!(shown.contains("1048576   4 KiB  the volume, @s"), "{shown}");
+    let config: &Config = &cluster.engines[0].config;
+    ensure!(Page::fetch(config.at(config.metrics))?.sum("cairn_volume_lost_bytes") == Some(4096.0));
+    client(cluster, 0)?.write(OFFSET, &[1; 4096])?;
+    lists(cluster, &range(false, &["s"]))?;
+    ok(cluster, "snapshot delete v s --now")?;
+    lists(cluster, &Value::Null)?;
+    ok(cluster, "disk scrub").map(drop)
 }
 
 #[test]

@@ -108,11 +108,17 @@ impl Group {
         (self.applied + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
     }
 
+    /// The volume that this one was cloned from, also once it is flattened.
+    pub(crate) fn source(&self) -> Option<GroupId> {
+        self.spec.base.filter(|base| !base.is_backup()).map(|base| base.group)
+    }
+
     pub(crate) const fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Reads other versions that have the bytes of these listed blocks. A revert that met a read error has left the snapshot's block intact.
+    /// Reads other versions that have the bytes of these listed blocks, which are this volume's or a clone's. A revert or a flattening
+    /// that met a read error has left the snapshot's block intact.
     pub(crate) fn read_twins(&self, shared: &mut Shared, lost: &Loss) {
         for (offset, wanted) in (0..).zip(&lost.crcs) {
             let (lba, own): (u64, u64) = (lost.at + offset, lost.block + offset);
@@ -129,13 +135,14 @@ impl Group {
                 self.find_lost(
                     shared,
                     &Loss {
+                        group: self.spec.group,
                         at: lba,
                         block,
                         crcs,
                         data,
                         ..*lost
                     },
-                    Consumer::Twin { lba },
+                    Consumer::Twin { of: lost.group, lba },
                 );
             }
         }

@@ -32,7 +32,7 @@ impl Group {
             Consumer::CatchUp(row) => self.catch_up_repaired(shared, row, outcome),
             Consumer::External { index } => self.external_repaired(shared, index, outcome),
             Consumer::Uncommitted { serial, index } => self.uncommitted_repaired(shared, serial, index, outcome),
-            Consumer::Twin { lba } => self.twin_read(shared, lba, &outcome),
+            Consumer::Twin { lba, .. } => self.twin_read(shared, lba, &outcome),
             Consumer::Scrub { .. } | Consumer::Listed | Consumer::Later => {}
         }
     }

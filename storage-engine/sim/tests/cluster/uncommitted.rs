@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{DeviceId, GroupSpec};
-use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_core::event::{DeviceId, GroupSpec, LostBlocks};
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
 
 /// The volume whose replica cannot get on, and the one beside it.
 const BEHIND: GroupId = GroupId(2);
@@ -76,7 +76,7 @@ fn a_follower_that_is_given_a_state_does_not_stop_the_volume_beside_it() {
 }
 
 /// Two of three nodes are gone when the third has entries that nobody else has: nothing says when they will be back.
-fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec) -> u64 {
+fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec, writes: u64) -> u64 {
     let device = cluster.open(0, spec);
     assert_eq!(cluster.call(0, device, write_of(0, 1)), Ok(BlockReply::Done));
     while cluster.leader(spec.group) != Some(0) {
@@ -87,12 +87,12 @@ fn lose_majority(cluster: &mut Cluster, spec: &GroupSpec) -> u64 {
     let committed = cluster.status(0, spec.group).committed;
     cluster.crash(1);
     cluster.crash(2);
-    for write in 0..8 {
+    for write in 0..writes {
         cluster.submit(0, device, write_of(write, 2));
     }
     cluster.run(Duration::from_secs(3));
     let state = cluster.status(0, spec.group);
-    assert!(state.committed == committed && state.last.get() >= committed.get() + 8);
+    assert!(state.committed == committed && state.last.get() >= committed.get() + writes);
     state.last.get()
 }
 
@@ -109,7 +109,7 @@ fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
         for spec in [&behind, &beside] {
             cluster.create(spec);
         }
-        let last = lose_majority(&mut cluster, &behind);
+        let last = lose_majority(&mut cluster, &behind, 8);
         let user = (3, cluster.open(3, &beside));
         overwrite(&mut cluster, user, BESIDE_BYTES, 600);
         for round in 0..40 {
@@ -137,5 +137,53 @@ fn a_volume_without_a_majority_does_not_stop_the_volume_beside_it() {
         for spec in [&behind, &beside] {
             assert_eq!(cluster.quiesce(spec).len(), 3, "seed {seed}");
         }
+    }
+}
+
+/// The only copy of an uncommitted block rots. Its entry is rewritten with a placeholder, and commits with the rest of its blocks.
+#[test]
+fn a_corrupt_uncommitted_block_costs_only_that_block() {
+    let mut cluster: Cluster = Cluster::new(Setup {
+        nodes: 5,
+        ..setup(574, 64)
+    });
+    let behind: GroupSpec = cluster.spec_on(BEHIND, BESIDE_BYTES >> 12, &[0, 1, 2]);
+    let beside: GroupSpec = cluster.spec_on(BESIDE, BESIDE_BYTES >> 12, &[0, 3, 4]);
+    [&behind, &beside].into_iter().for_each(|spec| cluster.create(spec));
+    // They fit into the reserve: the disk fills while the other members are waited for.
+    lose_majority(&mut cluster, &behind, 4);
+    // Its client would send the writes again.
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.await_recovery();
+    let is_uncommitted = |at: &u64| {
+        cluster.nodes[0]
+            .disk
+            .read(*at, 4096)
+            .is_ok_and(|own| own[..] == [2; 4096])
+    };
+    let place: u64 = (0..64 << 20).step_by(4096).find(is_uncommitted).unwrap();
+    cluster.nodes[0].disk.flip(place);
+    let user: (usize, DeviceId) = (3, cluster.open(3, &beside));
+    for _ in 0..12 {
+        overwrite(&mut cluster, user, BESIDE_BYTES, 50);
+        cluster.run(Duration::from_secs(5));
+    }
+    assert_eq!(cluster.quiesce(&beside).len(), 3, "the disk's log is not truncated");
+    cluster.start(1);
+    cluster.await_leader(BEHIND, Duration::from_secs(20));
+    cluster.start(2);
+    cluster.await_recovery();
+    let device: DeviceId = cluster.open(0, &behind);
+    let mut fails = |block: &u64| {
+        let (offset, length): (u64, u32) = (block * 4096, 4096);
+        let reply = cluster.call(0, device, BlockOp::Read { offset, length });
+        reply.is_err() || read_bytes(reply)[..] != [2; 4096]
+    };
+    let failed: Vec<u64> = (0..4 * LENGTH / 4096).filter(&mut fails).collect();
+    for node in cluster.quiesce(&behind) {
+        let lost: LostBlocks = cluster.status(node, BEHIND).lost;
+        assert_eq!(Vec::from_iter(lost.ranges.iter().map(|range| range.lba.0)), failed);
+        assert_eq!(lost.blocks(), 1);
     }
 }

@@ -74,8 +74,8 @@ pub(crate) enum Consumer {
     Scrub { serial: u64, is_verifying: bool },
     /// The list of lost blocks, which has them already.
     Listed,
-    /// The listed blocks at this address, for which another version with the same checksum is read.
-    Twin { lba: u64 },
+    /// A volume's listed blocks at this address, for which another version with the same checksum is read: its own, or its source's.
+    Twin { of: GroupId, lba: u64 },
     /// Nobody: what needs them reads them again later.
     Later,
 }
@@ -122,7 +122,7 @@ impl Ended {
     /// The group that waits.
     pub(crate) const fn waiting(&self) -> GroupId {
         match self.consumer {
-            Consumer::Read { reader, .. } => reader,
+            Consumer::Read { reader, .. } | Consumer::Twin { of: reader, .. } => reader,
             _ => self.group,
         }
     }

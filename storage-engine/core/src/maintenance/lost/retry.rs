@@ -10,6 +10,7 @@ use cairn_format::peer::RepairSource;
 use super::Groups;
 use super::survey::listed_blocks;
 use crate::disk::Shared;
+use crate::disk::base::BASES_MAX;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::lost::WordKey;
@@ -106,7 +107,8 @@ impl Retry {
             lba: loss.at + loss.crcs.len() as u64,
             ..cursor
         });
-        group.read_twins(shared, &loss);
+        let family = std::iter::successors(Some(group), |clone| groups.get(&clone.source()?));
+        family.take(1 + BASES_MAX).for_each(|own| own.read_twins(shared, &loss));
         group.find_lost(shared, &loss, Consumer::Listed);
         false
     }

@@ -1,0 +1,94 @@
+//! Real read errors cost what changed bytes cost, and nothing once they have passed.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use cairn_skip::skip;
+use cairn_tests::cluster::with;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Binaries, Cluster, rot, wait};
+use serde_json::Value;
+
+use crate::faulty_disk::FaultyDisk;
+use crate::lost_blocks::{OFFSET, client, is_intact, lists, ok, options, range, shows_loss_until_it_is_gone};
+use crate::scene::{self, PATIENCE};
+
+/// The first engine's disk, and the file behind it.
+struct Faulty {
+    disk: FaultyDisk,
+    backing: PathBuf,
+}
+
+impl Faulty {
+    fn spoil(&self, content: &[u8]) -> Result<()> {
+        rot::places(&self.backing, content).map(|places| self.disk.spoil(places))
+    }
+}
+
+fn with_faulty_disk(work: impl FnOnce(&mut Cluster, &Faulty) -> Result<()>) -> Result<()> {
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options())?;
+    (0..cluster.engines.len()).try_for_each(|engine| cluster.format(engine, options().disk_bytes))?;
+    let path: PathBuf = cluster.dir().join("faulty.img");
+    let backing: PathBuf = std::mem::replace(&mut cluster.engines[0].config.disks[0], path.clone());
+    let Ok(disk) = FaultyDisk::mount(&backing, &path) else {
+        skip("it needs to mount a FUSE filesystem");
+        return Ok(());
+    };
+    let faulty: Faulty = Faulty { disk, backing };
+    cluster.start_engines()?;
+    cluster.init()?;
+    cluster.wait_ready()?;
+    with(cluster, |cluster| {
+        ok(cluster, "volume create v --size 4MiB --replicas 1 --near a")?;
+        let mut writer: Client = client(cluster, 0)?;
+        writer.write(OFFSET, &[rot::marked(1), rot::marked(2)].concat())?;
+        writer.disconnect()?;
+        let result: Result<()> = work(cluster, &faulty);
+        // It cannot be unmounted while it is open, nor its folder be removed.
+        let killed: Result<()> = cluster.engines[0].kill();
+        drop(faulty);
+        result.and(killed)
+    })
+}
+
+fn scrub_exits_with(cluster: &Cluster, code: i32) -> Result<()> {
+    let ran = cluster.run(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
+    ensure!(ran.code == Some(code), "{}", ran.text());
+    Ok(())
+}
+
+#[test]
+fn an_unreadable_block_is_shown_as_a_changed_one_is() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| shows_loss_until_it_is_gone(cluster, || faulty.spoil(&rot::marked(1))))
+}
+
+#[test]
+fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        faulty.spoil(&rot::marked(1))?;
+        ok(cluster, "volume clone v twin")?;
+        let clone_lacks = |bytes: Value| {
+            wait::until("the clone is flattened", PATIENCE, || {
+                let twin: Value = cluster.volume("twin")?;
+                ensure!(
+                    twin["origin"]["whole"] == true && twin["lost"]["bytes"] == bytes,
+                    "{twin}"
+                );
+                Ok(())
+            })
+        };
+        clone_lacks(4096.into())?;
+        ok(cluster, "volume replicas v --count 3")?;
+        scene::healthy(cluster)?;
+        lists(cluster, &range(true, &[]))?;
+        ensure!(client(cluster, 1)?.read(OFFSET, 4096).is_err());
+        ensure!(client(cluster, 1)?.read(OFFSET + 4096, 4096)? == rot::marked(2));
+        scrub_exits_with(cluster, 1)?;
+
+        faulty.disk.recover();
+        wait::until("a scrub finds nothing lost", PATIENCE, || scrub_exits_with(cluster, 0))?;
+        clone_lacks(Value::Null)?;
+        ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "twin")?.read(OFFSET, 4096)? == rot::marked(1));
+        is_intact(cluster, 1)
+    })
+}
