@@ -59,7 +59,7 @@ fn with_names(engine: &Engine, text: String) -> String {
     ids.iter().fold(text, |text, (word, id)| {
         let name = engine.clients.name_of(*id).unwrap_or_else(|| view.holder_name(*id));
         let who = holder_words(&view, &name);
-        text.replace(&format!("from another node, {word}"), &format!("by {who}"))
+        text.replace(&format!("from another node, {word}"), &format!("by {word}"))
             .replace(word, &who)
     })
 }
