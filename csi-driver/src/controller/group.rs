@@ -73,15 +73,19 @@ impl ControllerService {
     }
 }
 
-/// Refuses snapshots that are not of the group.
-fn check(there: &[api::Snapshot], named: &[String]) -> Result<(), Status> {
+/// Refuses snapshots that are not of the group, and returns whether all are still there. A salvage may have lost some.
+fn check(id: &str, there: &[api::Snapshot], named: &[String]) -> Result<bool, Status> {
     let known: BTreeSet<String> = there.iter().map(|snapshot| told(snapshot).snapshot_id).collect();
-    let stranger = named.iter().find(|id| !known.contains(*id));
-    stranger.map_or(Ok(()), |stranger| {
-        Err(Status::invalid_argument(format!(
+    let mut absent = named.iter().filter(|own| !known.contains(*own));
+    match absent
+        .clone()
+        .find(|own| own.split_once('@').is_none_or(|(_, name)| name != id))
+    {
+        Some(stranger) => Err(Status::invalid_argument(format!(
             "snapshot '{stranger}' is not of that group"
-        )))
-    })
+        ))),
+        None => Ok(absent.next().is_none()),
+    }
 }
 
 #[tonic::async_trait]
@@ -116,7 +120,7 @@ impl GroupController for ControllerService {
         let id = required("group snapshot id", &request.group_snapshot_id)?;
         let there = self.group(id).await?;
         if !there.is_empty() {
-            check(&there, &request.snapshot_ids)?;
+            check(id, &there, &request.snapshot_ids)?;
         }
         for snapshot in &there {
             self.drop_snapshot(&told(snapshot).snapshot_id).await?;
@@ -134,9 +138,29 @@ impl GroupController for ControllerService {
         if there.is_empty() {
             return Err(Status::not_found(format!("there is no group snapshot '{id}'")));
         }
-        check(&there, &request.snapshot_ids)?;
+        let mut found: csi::VolumeGroupSnapshot = group(id, &there);
+        found.ready_to_use &= check(id, &there, &request.snapshot_ids)?;
         Ok(Response::new(csi::GetVolumeGroupSnapshotResponse {
-            group_snapshot: Some(group(id, &there)),
+            group_snapshot: Some(found),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_member_makes_a_group_incomplete_and_is_no_stranger() {
+        let there: [api::Snapshot; 1] = [api::Snapshot {
+            volume: "data".to_owned(),
+            name: "both".to_owned(),
+            ..Default::default()
+        }];
+        let is_complete = |other: &str| check("both", &there, &["data@both".to_owned(), other.to_owned()]).ok();
+        assert_eq!(
+            ["data@both", "wal@both", "wal@other"].map(is_complete),
+            [Some(true), Some(false), None]
+        );
     }
 }

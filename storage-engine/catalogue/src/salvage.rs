@@ -19,8 +19,8 @@ use cairn_core::event::{GroupStatus, Member, Salvage};
 use crate::catalogue::Catalogue;
 use crate::change::{Change, carry_out};
 use crate::commands::deletion::clones_of;
-pub use crate::commands::salvage::lost_snapshots;
-use crate::commands::salvage::{found_snapshot, readers};
+use crate::commands::salvage::found_snapshot;
+pub use crate::commands::salvage::{lost_snapshots, readers};
 use crate::commands::{cancellation, corrections};
 use crate::generation;
 use crate::member_changes::MemberChanges;
@@ -61,13 +61,21 @@ pub fn choose<'a>(
         .filter(|one| from.is_none_or(|node| one.member.node == node));
     let (usable, apart): (Vec<&Remains>, Vec<&Remains>) =
         asked.partition(|one| stays_with_clones(catalogue, volume, one));
-    let (usable, baseless): (Vec<&Remains>, Vec<&Remains>) =
-        usable.into_iter().partition(|one| can_read_base(catalogue, found, one));
+    let (usable, baseless): (Vec<&Remains>, Vec<&Remains>) = usable
+        .into_iter()
+        .partition(|one| !has_released_base(volume, one) && can_read_base(catalogue, found, one));
     if let Some(origin) = volume
         .origin
         .as_ref()
         .filter(|_| usable.is_empty() && !baseless.is_empty())
     {
+        if origin.base().is_backup() {
+            return Err(format!(
+                "volume '{name}' cannot be salvaged: the remaining replica was being rebuilt, and has less than the backup '{}' that \
+                 the volume was restored from. Start another of its nodes, or restore a backup",
+                origin.name
+            ));
+        }
         return Err(format!(
             "volume '{name}' cannot be salvaged: it is a clone that still reads from '{}', and no disk that responds has both. Start \
              another of its nodes, or delete it",
@@ -120,6 +128,15 @@ pub fn sources<'a>(catalogue: &'a Catalogue, volume: &'a VolumeRecord) -> impl I
     std::iter::successors(Some(volume), source).skip(1)
 }
 
+/// A new replica begins with its volume's base, even if that was given up long ago. Nobody would fill it from there.
+fn has_released_base(volume: &VolumeRecord, replica: &Remains) -> bool {
+    replica.has_base
+        && volume
+            .origin
+            .as_ref()
+            .is_some_and(|origin| origin.is_released && origin.base().is_backup())
+}
+
 /// Whether the replica's disk has every snapshot that the replica reads through. A fenced replica does not count: it will be dropped.
 fn can_read_base(catalogue: &Catalogue, found: &[Remains], replica: &Remains) -> bool {
     let Some(base) = replica.spec.base.filter(|base| replica.has_base && !base.is_backup()) else {
@@ -167,6 +184,16 @@ pub fn consequences(
             "The replica on {node} was still being rebuilt, and may be far behind or empty."
         ));
     }
+    let restored = volume
+        .origin
+        .as_ref()
+        .filter(|origin| survivor.has_base && origin.base().is_backup());
+    told.extend(restored.map(|origin| {
+        format!(
+            "The replica on {node} was still being restored, and needs the backup '{}' again.",
+            origin.name
+        )
+    }));
     let newer = found
         .iter()
         .filter(|one| others.contains(&one.member) && !one.is_discarded && one.recency() > survivor.recency());
@@ -196,7 +223,13 @@ pub fn snapshot_losses(catalogue: &Catalogue, survivor: &Remains) -> Vec<String>
     let mut told: Vec<String> = Vec::new();
     for snapshot in lost_snapshots(catalogue, survivor.spec.group, &present) {
         if !snapshot.hidden || snapshot.binned.is_some() {
-            told.push(format!("Snapshot '{}' is not on {node}, and is lost.", snapshot.name));
+            let group: &str = snapshot
+                .together
+                .map_or("", |_| " Its group snapshot is incomplete without it.");
+            told.push(format!(
+                "Snapshot '{}' is not on {node}, and is lost.{group}",
+                snapshot.name
+            ));
         }
         let clones = readers(catalogue, snapshot.group, snapshot.id).into_iter();
         told.extend(clones.filter(|clone| !clone.hidden).map(|clone| {

@@ -145,7 +145,7 @@ pub fn lost_snapshots<'a>(
 }
 
 /// The unflattened clones that read from a snapshot, directly or through each other.
-pub(crate) fn readers(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<&VolumeRecord> {
+pub fn readers(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<&VolumeRecord> {
     let unflattened = |source: GroupId| deletion::clones_of(catalogue, source).filter(|(_, origin)| !origin.is_whole());
     let direct = unflattened(group).filter(|(_, origin)| origin.snapshot == id);
     let mut all: Vec<&VolumeRecord> = direct.map(|(clone, _)| clone).collect();

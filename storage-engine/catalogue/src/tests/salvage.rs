@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
-use cairn_core::event::Member;
+use cairn_core::event::{Base, Member};
 use cairn_core::membership::first_revision;
 
 use crate::duties::{self, Duty};
 use crate::samples::{add_volume, disk, node, run, sample};
 use crate::{
-    Catalogue, Command, MoveStep, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, codec, generation, salvage,
+    Catalogue, CloneOrigin, Command, MoveStep, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, VolumeRecord,
+    codec, generation, salvage,
 };
 
 fn remains(catalogue: &Catalogue, group: GroupId, place: usize, last: u64) -> Remains {
@@ -60,6 +61,34 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     assert!(choose(&[], None).unwrap_err().contains("disk export"));
     let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
     assert!(told.contains("n2 responds, and has later writes"), "{told}");
+}
+
+#[test]
+fn a_replica_that_reads_from_a_backup_is_chosen_only_while_that_is_kept() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+    let found: [Remains; 1] = [Remains {
+        has_base: true,
+        ..remains(&catalogue, group, 0, 20)
+    }];
+    let base: Base = Base::backup(2);
+    let told = |is_released: bool| {
+        let mut volume: VolumeRecord = catalogue.volumes[&group].clone();
+        volume.origin = Some(CloneOrigin {
+            group: base.group,
+            snapshot: base.snapshot,
+            size_bytes: 8192,
+            name: "vault/v@monday".to_owned(),
+            backup: "hold".to_owned(),
+            whole: Vec::new(),
+            is_released,
+            is_lost: false,
+        });
+        let chosen: &Remains = salvage::choose(&catalogue, &volume, &found, None)?;
+        Ok::<String, String>(salvage::consequences(&catalogue, &volume, &found, chosen).concat())
+    };
+    assert!(told(false).unwrap().contains("needs the backup 'vault/v@monday' again"));
+    assert!(told(true).unwrap_err().contains("restore a backup"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, Command, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand, VolumeRecord};
 use cairn_core::event::{ChangesRequest, Command as CoreCommand, CommandReply, Handing, HistoryStep};
 use cairn_core::map::ChangeKind;
+use cairn_core::membership::generation_of;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
@@ -166,7 +167,13 @@ pub(super) async fn progress(
         size_bytes: volume.size_bytes,
         ..api::RevertProgress::default()
     };
+    // A salvage gives the snapshot's index to another entry, unless the survivor has it. That is known when the salvage has ended.
+    let is_current = |leader: &api::ReplicaStatus| {
+        let changes = catalogue.volumes.get(&volume.group).map(|now| &now.member_changes);
+        changes.is_some_and(|own| !own.is_salvaging() && own.generation() == generation_of(leader.epoch))
+    };
     match survey::leader_of(volume, &survey) {
+        Some((_, leader)) if !is_current(leader) => "the volume is being salvaged".clone_into(&mut progress.obstacle),
         Some((_, leader)) if undo.phase == SnapshotPhase::Ready && leader.applied >= undo.index.get() => {
             match leader.holder.parse().ok().and_then(Revert::of_holder) {
                 Some(revert) if revert.begun == undo.index => {

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::client::is_standby;
 use cairn_api::control as api;
+use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::ByteSize;
 use cairn_catalogue::{
@@ -61,19 +63,16 @@ pub(super) async fn volume(
     let salvaged: Remains = have_salvaged(engine, group, survivor).await?;
     let snapshots: Vec<SnapshotId> = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
     cancelled.retain(|snapshot| !snapshots.contains(snapshot));
-    for snapshot in cancelled {
-        engine
-            .meta
-            .execute(&Command::Snapshot(SnapshotCommand::Delete { group, snapshot }))
-            .await?;
-    }
+    lose_snapshots(engine, group, cancelled).await?;
     // The survivor has applied the end of its log by now, and may have more snapshots than before, or fewer.
     let feared: Vec<String> = salvage::snapshot_losses(&catalogue, chosen);
     reply.consequences.retain(|sentence| !feared.contains(sentence));
     reply
         .consequences
         .extend(salvage::snapshot_losses(&engine.meta.view(), &salvaged));
-    lose_snapshots(engine, group, &snapshots).await?;
+    let latest: Arc<Catalogue> = engine.meta.barrier().await?;
+    let lost = salvage::lost_snapshots(&latest, group, &snapshots).map(|record| record.id);
+    lose_snapshots(engine, group, lost.collect()).await?;
     let complete = SalvageCommand::Complete {
         group,
         revision: salvaged.revision,
@@ -130,6 +129,16 @@ async fn further_consequences(
             ByteSize(lost.bytes)
         ));
     }
+    let holder: Option<NodeId> = status.and_then(|status| status.holder.parse().ok());
+    told.extend(holder.and_then(|holder| unfinished_rewrite(catalogue, volume, holder, &node)));
+    for record in unfinished(catalogue, volume.group) {
+        told.extend(salvage::readers(catalogue, record.group, record.id).iter().map(|clone| {
+            format!(
+                "Volume '{}' is a clone of an unfinished snapshot, and is lost unless the remaining replica has that.",
+                clone.name
+            )
+        }));
+    }
     let cancelled = unfinished(catalogue, volume.group).filter(|record| !record.hidden);
     told.extend(cancelled.map(|record| {
         format!(
@@ -140,14 +149,29 @@ async fn further_consequences(
     told
 }
 
-/// Deletes the ready snapshots that are not among those `present` on the survivor. The end of the salvage would keep those that clones
-/// need. While an engine is too old to mark such a clone, its snapshot is at least hidden.
-async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, present: &[SnapshotId]) -> Result<(), Status> {
-    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let marks_clones: bool = rules::are_known(engine, &catalogue, rules::SALVAGE_WITH_CLONES);
-    let lost: Vec<SnapshotId> = salvage::lost_snapshots(&catalogue, group, present)
-        .map(|record| record.id)
-        .collect();
+/// The survivor keeps a holder that rewrites the volume, whatever has become of that on the other replicas.
+fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: NodeId, node: &str) -> Option<String> {
+    if is_standby(holder) {
+        return Some(format!(
+            "The replica on {node} is fenced by a copy, and may hold half a round. It stays fenced until `cairn copy run` or `cairn copy release` has seen to that."
+        ));
+    }
+    let revert: Revert = Revert::of_holder(holder)?;
+    let undo: Option<&SnapshotRecord> = catalogue
+        .snapshots_of(volume.group)
+        .find(|own| own.index == revert.begun);
+    let way_back: String = undo.map_or_else(String::new, |own| {
+        format!(" Snapshot '{}' has the content before it.", own.name)
+    });
+    Some(format!(
+        "The replica on {node} is in the middle of a revert, and finishes it, even if it was cancelled later.{way_back}"
+    ))
+}
+
+/// Deletes snapshots that the survivor lacks, also those that clones need. While an engine is too old to mark such a clone, its snapshot
+/// is at least hidden.
+async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, lost: Vec<SnapshotId>) -> Result<(), Status> {
+    let marks_clones: bool = rules::are_known(engine, &engine.meta.view(), rules::SALVAGE_WITH_CLONES);
     for snapshot in lost {
         let command: SnapshotCommand = if marks_clones {
             SnapshotCommand::Lose { group, snapshot }

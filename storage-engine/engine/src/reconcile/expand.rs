@@ -4,8 +4,8 @@
 //! resize entry. The group's leader proposes the entry whenever its own replica is too small, so after any crash the next leader repeats
 //! the step. That is safe, because the entry has no effect on a volume that is already large enough.
 //!
-//! An applied entry is committed and never undone. So once a local replica, leader or not, was seen at the right size, the volume is not
-//! checked until its next expansion. Volumes that were never expanded are not checked at all.
+//! An applied entry is undone only by a salvage. So once a local replica, leader or not, was seen at the right size, the volume is not
+//! checked until its next expansion or salvage. Volumes that were never expanded are not checked at all.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -29,8 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The background task's memory.
 #[derive(Default)]
 pub(super) struct ExpansionDriver {
-    /// The size that each volume was seen to have here.
-    seen: BTreeMap<GroupId, u64>,
+    /// The generation of each volume's replica here, and the size that it was seen to have in that.
+    seen: BTreeMap<GroupId, (u8, u64)>,
     problems: BTreeMap<GroupId, String>,
 }
 
@@ -67,7 +67,7 @@ impl ExpansionDriver {
         let has_size = |volume: &VolumeRecord| {
             self.seen
                 .get(&volume.group)
-                .is_some_and(|seen| *seen >= volume.size_bytes)
+                .is_some_and(|seen| *seen >= (volume.member_changes.generation(), volume.size_bytes))
         };
         let grown = view.volumes.with(VolumeKey::Expanded);
         grown
@@ -79,7 +79,7 @@ impl ExpansionDriver {
         let group = volume.group;
         let wanted = volume.size_bytes / BLOCK_BYTES;
         if status.size_blocks >= wanted {
-            self.note(volume);
+            self.note(volume, status);
         } else if status.role == Role::Leader {
             let Some(thread) = engine.disks.thread_of(disk) else {
                 return;
@@ -91,15 +91,16 @@ impl ExpansionDriver {
             match ask(&thread, resize, PATIENCE).await {
                 Ok(_) => {
                     tracing::info!(volume = volume.name, %group, size_bytes = volume.size_bytes, "expanded a volume");
-                    self.note(volume);
+                    self.note(volume, status);
                 }
                 Err(error) => self.problem(volume, error.to_string()),
             }
         }
     }
 
-    fn note(&mut self, volume: &VolumeRecord) {
-        self.seen.insert(volume.group, volume.size_bytes);
+    fn note(&mut self, volume: &VolumeRecord, status: &GroupStatus) {
+        self.seen
+            .insert(volume.group, (status.membership.generation(), volume.size_bytes));
         self.problems.remove(&volume.group);
     }
 
@@ -116,6 +117,7 @@ impl ExpansionDriver {
 mod tests {
     use super::*;
     use cairn_catalogue::samples::{add_volume, disk, sample};
+    use cairn_core::membership::first_revision;
 
     #[test]
     fn only_volumes_that_grew_and_are_here_are_looked_at_until_they_were_seen_to_have_their_size() {
@@ -133,9 +135,12 @@ mod tests {
         };
         assert_eq!(pending(&driver, 1), [grown]);
         assert!(pending(&driver, 4).is_empty());
-        driver.seen.insert(grown, 12288);
+        driver.seen.insert(grown, (0, 12288));
         assert_eq!(pending(&driver, 1), [grown], "it had an earlier size only");
-        driver.seen.insert(grown, 16384);
+        driver.seen.insert(grown, (0, 16384));
         assert!(pending(&driver, 1).is_empty());
+        let salvage = |volume: &mut VolumeRecord| volume.member_changes.revision = first_revision(1);
+        catalogue.volumes.update(grown, salvage).unwrap();
+        assert_eq!(driver.pending(&catalogue, &[disk(1)]).len(), 1);
     }
 }
