@@ -3,6 +3,7 @@
 use cairn_api::control::{self, RevertPlan, RevertProgress};
 use cairn_api::history::{Point, REVERT_HOLDER, Rollout};
 use cairn_api::labels::ROLLOUT;
+use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
 
@@ -61,7 +62,19 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         )),
         _ => error,
     })?;
+    warn_of_losses(&context.renewed(), name).await;
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
+}
+
+/// A revert carries what its target has lost.
+async fn warn_of_losses(context: &Context, name: &str) {
+    let lost: Option<control::LostBlocks> = context.volume(name).await.ok().and_then(|volume| volume.lost);
+    if let Some(lost) = lost.filter(|lost| lost.volume_bytes > 0) {
+        remark(&format!(
+            "warning: volume '{name}' has {} of lost blocks, which `cairn volume show {name}` lists",
+            ByteSize(lost.volume_bytes)
+        ));
+    }
 }
 
 async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) -> Result<(), CliError> {

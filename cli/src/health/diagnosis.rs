@@ -57,13 +57,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         "VolumesUnavailable",
         ["is unavailable", "are unavailable"],
     );
-    volumes(
-        &mut found,
-        look,
-        |volume| volume.lost.is_some(),
-        "BlocksLost",
-        ["has lost blocks", "have lost blocks"],
-    );
+    losses(&mut found, look);
     if look.cluster.meta_leader.is_none() {
         let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
         found.add("NoMajority", sentence.to_owned(), &[]);
@@ -102,6 +96,19 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     }
     found.0.sort_by_key(|problem| problem.severity);
     found.0
+}
+
+fn losses(found: &mut Found, look: &ClusterState) {
+    let verb: [&str; 2] = ["has lost blocks", "have lost blocks"];
+    volumes(found, look, |volume| volume.lost.is_some(), "BlocksLost", verb);
+    for name in &look.deleted_with_losses {
+        let sentence: String = format!("What is kept of the deleted volume {name} has lost blocks");
+        found.add("BlocksLost", sentence, &[]);
+        // It cannot be shown.
+        if let Some(problem) = found.0.last_mut() {
+            problem.command = "cairn runbook BlocksLost".to_owned();
+        }
+    }
 }
 
 fn nodes(found: &mut Found, look: &ClusterState) {

@@ -16,6 +16,8 @@ pub(crate) struct ClusterState {
     pub(crate) health: api::Health,
     /// The names of the nodes that were declared lost, and that nobody has removed or replaced since.
     pub(crate) lost: BTreeSet<String>,
+    /// The deleted volumes whose data is kept, and has lost blocks.
+    pub(crate) deleted_with_losses: Vec<String>,
     pub(crate) engines: Vec<api::EngineActivity>,
     /// By their ids.
     pub(crate) disks: BTreeMap<String, api::DiskActivity>,
@@ -89,6 +91,7 @@ impl ClusterState {
             .filter(|former| former.fate == "lost" && present().all(|spec| spec.name != former.name));
         let mut look = Self {
             lost: lost.map(|former| former.name.clone()).collect(),
+            deleted_with_losses: status.deleted_with_losses.clone(),
             cluster: ClusterView::new(status),
             health,
             engines: activity.engines,

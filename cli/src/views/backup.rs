@@ -1,12 +1,14 @@
 //! Backups.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use cairn_api::units::ByteSize;
-use cairn_backup::{BackupId, Figures, Listed, Manifest, Origin};
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_backup::{BackupId, Figures, Listed, Lost, Manifest, Origin};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::lost::first_rows;
 use super::snapshot::utc;
 use super::table::{Column, layout, properties};
 use super::{View, or_nothing};
@@ -28,6 +30,8 @@ pub struct ListedBackupView {
     pub verified_unix_s: Option<u64>,
     /// Whether it needs something that was found damaged.
     pub damaged: bool,
+    /// What it lacks, because its volume had lost that.
+    pub lost_bytes: u64,
     /// The id of the volume's cluster; unknown if the manifest is damaged.
     pub cluster: Option<String>,
     /// The volume's id there.
@@ -42,6 +46,7 @@ impl ListedBackupView {
             id,
             verified_unix_s,
             is_damaged,
+            lost_bytes,
         }: &Listed,
         origin: Option<Origin>,
     ) -> Self {
@@ -53,6 +58,7 @@ impl ListedBackupView {
             size_bytes: id.size_bytes,
             verified_unix_s: *verified_unix_s,
             damaged: *is_damaged,
+            lost_bytes: *lost_bytes,
             volume_id: origin.as_ref().map(|origin| origin.volume_id),
             cluster: origin.map(|origin| origin.cluster),
         }
@@ -63,6 +69,9 @@ impl ListedBackupView {
     }
 
     fn verified(&self) -> String {
+        if self.lost_bytes > 0 && !self.damaged {
+            return "INCOMPLETE".to_owned();
+        }
         self.verified_unix_s
             .map_or_else(|| if self.damaged { "DAMAGED" } else { "never" }.to_owned(), utc)
     }
@@ -123,6 +132,38 @@ pub struct BackupView {
     pub together: Vec<String>,
     /// The volume's, and a schedule's.
     pub labels: BTreeMap<String, String>,
+    /// The blocks that it lacks, by offset.
+    pub lost: Vec<LackingView>,
+}
+
+/// Consecutive blocks that a backup lacks.
+#[derive(Serialize, Clone, Debug)]
+pub struct LackingView {
+    /// From the start of the volume.
+    pub offset_bytes: u64,
+    /// A multiple of 4096.
+    pub length_bytes: u64,
+}
+
+impl LackingView {
+    /// All of a backup.
+    pub fn all(lost: &Lost) -> Vec<Self> {
+        let view = |blocks: Range<u64>| Self {
+            offset_bytes: blocks.start * BLOCK_BYTES,
+            length_bytes: (blocks.end - blocks.start) * BLOCK_BYTES,
+        };
+        lost.ranges().into_iter().map(view).collect()
+    }
+
+    /// The first ones, after an empty line; nothing if there are none.
+    fn table(all: &[Self]) -> String {
+        if all.is_empty() {
+            return String::new();
+        }
+        let columns: [Column; 2] = [Column::Number("LOST AT BYTE"), Column::Number("LENGTH")];
+        let row = |own: &Self| vec![own.offset_bytes.to_string(), ByteSize(own.length_bytes).to_string()];
+        format!("\n\n{}", first_rows(&columns, all, row))
+    }
 }
 
 impl BackupView {
@@ -135,6 +176,7 @@ impl BackupView {
                     id: id.clone(),
                     verified_unix_s: None,
                     is_damaged: false,
+                    lost_bytes: manifest.lost.bytes(),
                 },
                 Some(Origin::of(&manifest.subject)),
             ),
@@ -144,6 +186,7 @@ impl BackupView {
             locked_until_unix_s: Some(manifest.locked_until_unix_s).filter(|until| *until > 0),
             together: manifest.subject.together.clone(),
             labels: manifest.subject.labels.clone(),
+            lost: LackingView::all(&manifest.lost),
         }
     }
 
@@ -175,7 +218,7 @@ impl View for BackupView {
             ("Same instant", self.together.join(", ")),
             ("Locked until", or_nothing(self.locked_until_unix_s.map(utc).as_deref())),
             ("Digest", self.digest.clone()),
-        ])
+        ]) + &LackingView::table(&self.lost)
     }
 }
 
@@ -217,24 +260,18 @@ pub struct RestoredView {
     pub cluster: String,
     /// Whether all of that is there.
     pub whole: bool,
+    /// The blocks that the backup lacks. Reads of them fail.
+    pub lost: Vec<LackingView>,
 }
 
 impl View for RestoredView {
     fn table(&self) -> String {
-        if !self.whole {
-            return format!(
-                "Volume '{}' is being restored from {}: {} are still to be fetched.",
-                self.volume,
-                self.backup,
-                ByteSize(self.data_bytes)
-            );
-        }
-        format!(
-            "Volume '{}' holds {}: {} of data, whose digest is that of the backup.",
-            self.volume,
-            self.backup,
-            ByteSize(self.data_bytes)
-        )
+        let (volume, backup, data): (&str, &str, ByteSize) = (&self.volume, &self.backup, ByteSize(self.data_bytes));
+        let state: String = match self.whole {
+            true => format!("Volume '{volume}' holds {backup}: {data} of data, whose digest is that of the backup."),
+            false => format!("Volume '{volume}' is being restored from {backup}: {data} are still to be fetched."),
+        };
+        state + &LackingView::table(&self.lost)
     }
 }
 

@@ -42,6 +42,8 @@ fn describe(copy: &Status) -> String {
             ),
         ),
     ];
+    let lacking = copy.lost_bytes.iter();
+    rows.extend(lacking.map(|(volume, bytes)| ("Lost blocks", format!("{} of {volume}", size(Some(*bytes))))));
     for (title, volumes) in [("Fenced here", &copy.fenced), ("Missing here", &copy.missing)] {
         rows.extend((!volumes.is_empty()).then(|| (title, volumes.join(", "))));
     }

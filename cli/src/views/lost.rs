@@ -87,11 +87,16 @@ impl LostView {
                 range.places(),
             ]
         };
-        let table: String = layout(&columns, self.ranges.iter().take(ROWS_MAX).map(row).collect());
-        match self.ranges.len().saturating_sub(ROWS_MAX) {
-            0 => table,
-            more => format!("{table}\nand {}: -o json lists all", count(more, "more range")),
-        }
+        first_rows(&columns, &self.ranges, row)
+    }
+}
+
+/// A table of the first ranges, and how many more there are.
+pub(super) fn first_rows<T>(columns: &[Column], ranges: &[T], row: impl Fn(&T) -> Vec<String>) -> String {
+    let table: String = layout(columns, ranges.iter().take(ROWS_MAX).map(row).collect());
+    match ranges.len().saturating_sub(ROWS_MAX) {
+        0 => table,
+        more => format!("{table}\nand {}: -o json lists all", count(more, "more range")),
     }
 }
 

@@ -39,7 +39,9 @@ mod volume;
 mod watch;
 
 pub use access::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
-pub use backup::{BackupListView, BackupView, BackupsMadeView, ListedBackupView, ObjectListView, RestoredView};
+pub use backup::{
+    BackupListView, BackupView, BackupsMadeView, LackingView, ListedBackupView, ObjectListView, RestoredView,
+};
 pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
 pub use bin::{BinEntryView, BinView};
 pub use branch::BranchView;

@@ -114,6 +114,7 @@ pub(crate) fn volume(name: &str, size_bytes: u64, replicas: u32) -> Volume {
 /// A fake that belongs to a cluster of three, of which the third does not answer.
 pub(crate) fn member() -> Fake {
     let cluster = ClusterStatus {
+        deleted_with_losses: Vec::new(),
         former_nodes: Vec::new(),
         leaving_disk_ids: Vec::new(),
         cluster_id: "11111111-2222-3333-4444-555555555555".to_owned(),

@@ -119,6 +119,7 @@ impl Control for Service {
         let request = request.into_inner();
         state.node.cluster_id = request.cluster_id.clone();
         state.cluster = ClusterStatus {
+            deleted_with_losses: Vec::new(),
             former_nodes: Vec::new(),
             leaving_disk_ids: Vec::new(),
             cluster_id: request.cluster_id.clone(),
@@ -217,6 +218,14 @@ impl Control for Service {
     }
 
     async fn repair_volume(&self, _: Request<RepairVolumeRequest>) -> Answer<RepairVolumeReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_lost_blocks(&self, _: Request<GetLostBlocksRequest>) -> Answer<GetLostBlocksReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn mark_lost(&self, _: Request<MarkLostRequest>) -> Answer<MarkLostReply> {
         Err(Status::unimplemented(""))
     }
 
@@ -386,6 +395,7 @@ impl Control for Service {
                 },
                 whole: false,
                 lost: false,
+                still_needed: true,
                 size_bytes: source.size_bytes,
                 filled_bytes: source.size_bytes / 4,
             });

@@ -204,6 +204,9 @@ impl Backups {
                     copied => copied,
                 }?;
                 tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
+                if let lost_bytes @ 1.. = made.manifest.lost.bytes() {
+                    tracing::error!(backup = %path, lost_bytes, "a backup lacks blocks that its volume has lost");
+                }
                 return Ok(());
             }
             found.map(drop)

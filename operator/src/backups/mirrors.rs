@@ -27,6 +27,7 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
         id,
         verified_unix_s,
         is_damaged,
+        lost_bytes,
     } in plan.own(all)
     {
         let name: String = format!(
@@ -46,6 +47,7 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
             created: Some(time(id.created_unix_s)),
             verified: verified_unix_s.map(time),
             damaged: *is_damaged,
+            lost_bytes: Some(lost_bytes.cast_signed()).filter(|bytes| *bytes > 0),
         };
         if shown.remove(&name).as_ref() != Some(&spec) {
             let mut backup = Backup::new(&name, spec);

@@ -83,7 +83,7 @@ impl Plan {
     }
 
     pub(super) fn newest<'a>(&self, all: &'a [Listed], volume: &str, must_be_verified: bool) -> Option<&'a BackupId> {
-        let is_good = |backup: &&Listed| !backup.is_damaged && (!must_be_verified || backup.verified_unix_s.is_some());
+        let is_good = |backup: &&Listed| backup.is_good() && (!must_be_verified || backup.verified_unix_s.is_some());
         let is_past = |backup: &&Listed| !Calendar::is_ahead(time(backup.id.created_unix_s).0, self.now);
         self.of(all, volume)
             .into_iter()
@@ -101,16 +101,10 @@ impl Plan {
             .collect()
     }
 
-    /// The claims whose last backup is damaged.
-    pub(super) fn damaged(&self, all: &[Listed]) -> Vec<&Claim> {
-        self.claims
-            .iter()
-            .filter(|claim| {
-                self.of(all, &claim.volume)
-                    .last()
-                    .is_some_and(|backup| backup.is_damaged)
-            })
-            .collect()
+    /// The claims whose last backup is damaged or lacks blocks, with that backup.
+    pub(super) fn flawed<'a>(&self, all: &'a [Listed]) -> Vec<(&Claim, &'a Listed)> {
+        let lasts = (self.claims.iter()).filter_map(|claim| Some((claim, self.of(all, &claim.volume).pop()?)));
+        lasts.filter(|(_, backup)| !backup.is_good()).collect()
     }
 
     /// The backups that are to be restored for a proof.
@@ -137,7 +131,8 @@ impl Plan {
 
     /// Those that nothing asks to keep. Of a group, nothing goes before the next instant is whole.
     ///
-    /// A note of damage may be wrong, so it never shortens a backup's term. Nor does such a backup take the place of a good one.
+    /// A note of damage may be wrong, so it never shortens a backup's term. Neither such a backup nor one that lacks
+    /// blocks takes the place of a good one.
     pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         if self.schedule.spec.together && !self.lacking(all).is_empty() {
             return Vec::new();
@@ -165,10 +160,9 @@ impl Plan {
     fn kept_instants<'a>(&self, all: &'a [Listed], expired: &BTreeSet<&BackupId>) -> BTreeSet<&'a String> {
         let members: Vec<Vec<&Listed>> = self.claims.iter().map(|claim| self.of(all, &claim.volume)).collect();
         let is_intact = |one: &&&Listed| {
-            members.iter().all(|own| {
-                own.iter()
-                    .any(|other| other.id.name == one.id.name && !other.is_damaged)
-            })
+            members
+                .iter()
+                .all(|own| own.iter().any(|other| other.id.name == one.id.name && other.is_good()))
         };
         let last_intact: Option<&&Listed> = members.first().and_then(|own| own.iter().rfind(is_intact));
         let kept = members.iter().flatten().filter(|backup| !expired.contains(&backup.id));
@@ -181,7 +175,7 @@ impl Plan {
             name: backup.id.name.clone(),
             claim: String::new(),
             at: time(backup.id.created_unix_s).0,
-            is_good: counts_damaged || !backup.is_damaged,
+            is_good: counts_damaged || backup.is_good(),
             is_cut: true,
             problem: None,
         };
@@ -230,6 +224,7 @@ mod tests {
                 id: id(day),
                 verified_unix_s: (day == 0).then_some(1),
                 is_damaged: false,
+                lost_bytes: 0,
             })
             .collect()
     }
@@ -274,6 +269,16 @@ mod tests {
         (plan.schedule.spec.together, plan.schedule.spec.keep.daily) = (false, 4);
         all[1..6].iter_mut().for_each(|backup| backup.is_damaged = true);
         assert_eq!(days(&plan.expired(&all)), [1, 2]);
+    }
+
+    #[test]
+    fn backups_that_lack_blocks_push_no_complete_one_out() {
+        let (mut plan, mut all): (Plan, Vec<Listed>) = (plan("here", 6), backups("a", 6));
+        plan.schedule.spec.together = false;
+        all[3..].iter_mut().for_each(|backup| backup.lost_bytes = 4096);
+        assert_eq!(days(&plan.expired(&all)), [3, 4]);
+        assert_eq!(plan.newest(&all, "a", false), Some(&all[2].id));
+        assert_eq!(plan.flawed(&all).len(), 1);
     }
 
     #[test]

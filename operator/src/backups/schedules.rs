@@ -1,6 +1,7 @@
 //! Reconciles `BackupSchedule`s: offers due jobs to the worker, and reports the age of the backups.
 
 use anyhow::Result;
+use cairn_api::units::ByteSize;
 use cairn_backup::{Cluster, Listed, Target};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -157,14 +158,24 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
 }
 
 fn recent(plan: &Plan, all: &[Listed]) -> Finding {
-    match (plan.damaged(all).first(), plan.lacking(all).len()) {
+    match (plan.flawed(all).first(), plan.lacking(all).len()) {
         _ if plan.claims.is_empty() && !plan.is_all_asleep => Finding::new(
             "Ready",
             State::Bad,
             "NoClaims",
             "no PVC with a Cairn volume matches spec.claims",
         ),
-        (Some(claim), _) => Finding::new(
+        (Some((claim, backup)), _) if !backup.is_damaged => Finding::new(
+            "Ready",
+            State::Bad,
+            "BlocksLost",
+            format!(
+                "the last backup of PVC {} lacks {}, which its volume has lost",
+                claim.name,
+                ByteSize(backup.lost_bytes)
+            ),
+        ),
+        (Some((claim, _)), _) => Finding::new(
             "Ready",
             State::Bad,
             "Damaged",

@@ -218,4 +218,7 @@ pub(crate) struct BackupSpec {
     pub(crate) verified: Option<Time>,
     /// Whether the backup depends on data that was found to be corrupt.
     pub(crate) damaged: bool,
+    /// The bytes that the backup lacks, because its volume had lost them. Reads of them fail after a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_bytes: Option<i64>,
 }

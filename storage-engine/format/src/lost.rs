@@ -19,6 +19,8 @@ const BLOCK: usize = BLOCK_SIZE as usize;
 /// The blocks that one [`LostWord`] covers.
 pub const WORD_BLOCKS: u64 = u64::BITS as u64;
 const WORD_BYTES: usize = 32;
+/// The checksum of a block that a backup lacks. Nobody knows the real one, so only a write or a trim ends such a loss.
+pub const CRC_UNKNOWN: u32 = u32::from_le_bytes(*b"LOST");
 pub(crate) const REPLICA_BYTES_MIN: usize = 13;
 
 /// The 4 KiB that stand for a lost block with this checksum.

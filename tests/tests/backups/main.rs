@@ -11,6 +11,7 @@ mod kills;
 #[path = "../watch/label.rs"]
 mod label;
 mod locks;
+mod lost_blocks;
 mod overlap;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;

@@ -50,7 +50,7 @@ fn the_last_free_label_goes_to_a_failure() -> Result<()> {
             ensure!(labels(cluster, FAILED)?.len() == 1);
         }
         json(cluster, "create data --to usb --name good")?;
-        ensure!(labels(cluster, FAILED)?.is_empty() && labels(cluster, LAST)?.concat().ends_with(" good"));
+        ensure!(labels(cluster, FAILED)?.is_empty() && labels(cluster, LAST)?.concat().contains(" good "));
         Ok(())
     })
 }
@@ -76,7 +76,7 @@ fn a_failure_is_recorded_for_as_long_as_its_cause() -> Result<()> {
         delete_its_snapshot()?;
         json(cluster, "target remove usb")?;
         ensure!(labels(cluster, FAILED)?.is_empty(), "it outlived its target");
-        ensure!(labels(cluster, LAST)?.concat().ends_with(" wednesday"));
+        ensure!(labels(cluster, LAST)?.concat().contains(" wednesday "));
 
         Client::connect(&cluster.engines[0].nbd_unix(), "data")?.write(0, &[7; 4096])?;
         fail(cluster, "nas", "data --name friday")?;

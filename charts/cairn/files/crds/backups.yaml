@@ -55,6 +55,11 @@ spec:
                 handle:
                   description: The backup's name in `cairn backup`, and its snapshotHandle in a VolumeSnapshotContent.
                   type: string
+                lostBytes:
+                  description: The bytes that the backup lacks, because its volume had lost them. Reads of them fail after a restore.
+                  format: int64
+                  nullable: true
+                  type: integer
                 sizeBytes:
                   description: The volume's size in bytes.
                   format: int64

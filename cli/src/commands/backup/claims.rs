@@ -11,6 +11,7 @@ use cairn_backup::{
 use serde_json::{Value, json};
 
 use super::job::{Job, told};
+use super::lost;
 use super::restore::{create, fill, taken};
 use crate::args::RestoreArgs;
 use crate::error::{CliError, Kind};
@@ -22,6 +23,8 @@ struct Found {
     id: BackupId,
     origin: Origin,
     data_bytes: u64,
+    /// What it lacks, as a sentence.
+    lack: Option<String>,
     labels: BTreeMap<String, String>,
     /// The volumes of its group backup.
     together: BTreeSet<String>,
@@ -83,6 +86,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     for volume in &args.without {
         remark(&format!("volume {volume} is left out, as --without asks"));
     }
+    let lacks: Vec<String> = claims.iter().filter_map(|found| found.lack.clone()).collect();
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
         let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
@@ -112,7 +116,8 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         volume["spec"]["csi"]["volumeHandle"] = json!(new);
         items.extend([volume, claim]);
     }
-    job.output.show(&ObjectListView::new(items))
+    job.output.show(&ObjectListView::new(items))?;
+    lost::refuse(lacks, lost::RESTORED)
 }
 
 /// Refuses a name that is no volume's, such as that of a PVC, which would be restored after all.
@@ -352,6 +357,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
                 id: id.clone(),
                 origin: Origin::of(subject),
                 data_bytes: manifest.data_bytes(),
+                lack: lost::lack(id, &manifest),
                 labels: subject.labels.clone(),
                 together: subject.together.iter().cloned().collect(),
                 corrupt: corrupt.iter().find(is_newer).map(|id| (*id).clone()),

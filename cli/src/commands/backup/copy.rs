@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
+use cairn_api::units::ByteSize;
 use cairn_backup::copy::{
     self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Error, Repository, now_unix_s, time_text};
 
 use super::job::{Job, told};
+use super::lost;
 use crate::args::{CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
 use crate::error::{CliError, Kind};
 use crate::output::{confirms, remark};
@@ -52,9 +54,25 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
         CopyCommand::Delete { path, force } => return delete(job, path, *force),
         CopyCommand::Release { volumes, yes } => return release(job, volumes, *yes),
     };
-    job.output.show(&CopyListView {
-        copies: vec![worker.status().map_err(told)?],
-    })
+    let status: Status = worker.status().map_err(told)?;
+    let lacks: Vec<String> = (status.lost_bytes.iter())
+        .map(|(volume, bytes)| {
+            format!(
+                "the last round lacks {} of blocks that volume '{volume}' had lost",
+                ByteSize(*bytes)
+            )
+        })
+        .collect();
+    job.output.show(&CopyListView { copies: vec![status] })?;
+    if matches!(command, CopyCommand::Run { .. }) {
+        return lost::refuse(
+            lacks,
+            "the rest is copied; see `cairn runbook BlocksLost` on the primary",
+        );
+    }
+    // A failover has happened all the same, and a script must go on with it.
+    lacks.iter().for_each(|lack| remark(&format!("warning: {lack}")));
+    Ok(())
 }
 
 fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<CopyWorker, CliError> {

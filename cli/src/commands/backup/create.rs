@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_backup::{Error, Made, Order, Repository, check_name, name_at, now_unix_s};
 
 use super::job::{Job, told};
+use super::lost;
 use crate::args::BackupCreateArgs;
 use crate::error::CliError;
 use crate::output::remark;
@@ -60,7 +61,9 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .iter()
             .map(|made| BackupView::made(&args.to, &made.backup.id, &made.backup.manifest))
             .collect(),
-    })
+    })?;
+    let lack = |Made { backup, .. }: &Made| lost::lack(&backup.id, &backup.manifest);
+    lost::refuse(made.iter().filter_map(lack), lost::SAVED)
 }
 
 /// Of the first second from now on that has no backup yet.

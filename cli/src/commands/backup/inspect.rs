@@ -7,6 +7,7 @@ use cairn_backup::{
 };
 
 use super::job::{Job, told};
+use super::lost;
 use crate::error::CliError;
 use crate::output::remark;
 use crate::progress::ByteBar;
@@ -122,5 +123,6 @@ pub(super) fn verify(
     }
     let mut view = BackupView::made(&path.target, &id, &manifest);
     view.listed.verified_unix_s = Some(now_unix_s());
-    job.output.show(&view)
+    job.output.show(&view)?;
+    lost::refuse(lost::lack(&id, &manifest), lost::SAVED)
 }

@@ -7,6 +7,7 @@ mod delete;
 mod inspect;
 mod job;
 mod known;
+mod lost;
 mod repair;
 mod restore;
 mod sleep;

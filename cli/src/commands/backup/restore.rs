@@ -6,11 +6,12 @@ use cairn_backup::restore::{hold, is_whole, origin_of, under_key_or_default, wit
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Origin, Repository, check_name};
 
 use super::job::{Job, told};
+use super::lost;
 use crate::args::RestoreArgs;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::ByteBar;
-use crate::views::RestoredView;
+use crate::views::{LackingView, RestoredView};
 
 const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --encrypted and --key-name make another kind of volume than was backed up";
 
@@ -51,7 +52,9 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             origin.backup, manifest.subject.cluster
         ));
     }
+    let lack: Option<String> = lost::lack(&origin.backup, &manifest);
     if !args.no_wait {
+        lack.iter().for_each(|lack| remark(&format!("warning: {lack}")));
         remark(&format!(
             "Volume '{new}' can be used now. Let this run until it is fully restored."
         ));
@@ -64,7 +67,9 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         data_bytes: manifest.data_bytes(),
         cluster: manifest.subject.cluster,
         whole: !args.no_wait,
-    })
+        lost: LackingView::all(&manifest.lost),
+    })?;
+    lost::refuse(lack, lost::RESTORED)
 }
 
 pub(super) fn taken(name: &str) -> CliError {

@@ -185,6 +185,12 @@ fn judge(status: Option<&Status>) -> Finding {
         Some(status) if status.is_overdue(now_unix_s()) => {
             Finding::new("Ready", State::Bad, "CopyOverdue", "the standby has missed a round")
         }
+        Some(status) if !status.lost_bytes.is_empty() => Finding::new(
+            "Ready",
+            State::Bad,
+            "BlocksLost",
+            "the last round lacks blocks that the primary has lost",
+        ),
         Some(_) => Finding::new("Ready", State::Good, "Replicating", "the standby is up to date"),
     }
 }

@@ -422,6 +422,9 @@ pub struct ClusterStatus {
     /// that are being emptied for their removal
     #[prost(string, repeated, tag = "8")]
     pub leaving_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// deleted volumes that stay in the bin, or for snapshots or clones, and have lost blocks
+    #[prost(string, repeated, tag = "9")]
+    pub deleted_with_losses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A node that has left the cluster, or whose disks are all given up.
 #[derive(serde::Serialize)]
@@ -588,6 +591,9 @@ pub struct VolumeOrigin {
     /// a salvage of the source has lost the snapshot that this clone still needs
     #[prost(bool, tag = "6")]
     pub lost: bool,
+    /// some replica still reads from it, even if `whole`: a salvage from that one needs it again
+    #[prost(bool, tag = "7")]
+    pub still_needed: bool,
 }
 /// One step of a restore. Blocks have 4 KiB, chunks 64 blocks. What is set is done in this order.
 #[derive(serde::Serialize)]
@@ -814,6 +820,41 @@ pub struct RepairVolumeReply {
     #[prost(uint64, tag = "1")]
     pub repaired_blocks: u64,
 }
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetLostBlocksRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// adds the ranges of the volumes that a clone still reads from; they are not counted in the bytes
+    #[prost(bool, tag = "2")]
+    pub with_sources: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetLostBlocksReply {
+    /// absent if it has none
+    #[prost(message, optional, tag = "1")]
+    pub lost: ::core::option::Option<LostBlocks>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkLostRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub volume_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub block: u64,
+    /// at most 256
+    #[prost(uint64, tag = "4")]
+    pub blocks: u64,
+    /// The generation under which the standby's worker holds the volume. Without it, only blocks that a restore has yet to write are marked.
+    #[prost(uint64, optional, tag = "5")]
+    pub standby_token: ::core::option::Option<u64>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkLostReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OfferDonorRequest {
@@ -1733,6 +1774,9 @@ pub struct ReportSnapshotRequest {
     pub index: u64,
     #[prost(uint64, tag = "5")]
     pub size_bytes: u64,
+    /// of the reporting replica. ABORTED if the volume was salvaged since
+    #[prost(uint32, optional, tag = "6")]
+    pub generation: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4898,6 +4942,53 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RepairVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// What a volume's leader lists, also of a deleted volume whose snapshots were kept. UNAVAILABLE without a leader.
+        pub async fn get_lost_blocks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetLostBlocksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetLostBlocksReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetLostBlocks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetLostBlocks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes blocks lost that a backup lacks, in a volume that is being restored from it or is the standby of a copy.
+        pub async fn mark_lost(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MarkLostRequest>,
+        ) -> std::result::Result<tonic::Response<super::MarkLostReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/MarkLost",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "MarkLost"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
         pub async fn offer_donor(
             &mut self,
@@ -5758,6 +5849,19 @@ pub mod control_server {
             tonic::Response<super::RepairVolumeReply>,
             tonic::Status,
         >;
+        /// What a volume's leader lists, also of a deleted volume whose snapshots were kept. UNAVAILABLE without a leader.
+        async fn get_lost_blocks(
+            &self,
+            request: tonic::Request<super::GetLostBlocksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetLostBlocksReply>,
+            tonic::Status,
+        >;
+        /// Makes blocks lost that a backup lacks, in a volume that is being restored from it or is the standby of a copy.
+        async fn mark_lost(
+            &self,
+            request: tonic::Request<super::MarkLostRequest>,
+        ) -> std::result::Result<tonic::Response<super::MarkLostReply>, tonic::Status>;
         /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
         async fn offer_donor(
             &self,
@@ -9177,6 +9281,94 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RepairVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetLostBlocks" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetLostBlocksSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetLostBlocksRequest>
+                    for GetLostBlocksSvc<T> {
+                        type Response = super::GetLostBlocksReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetLostBlocksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_lost_blocks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetLostBlocksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/MarkLost" => {
+                    #[allow(non_camel_case_types)]
+                    struct MarkLostSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::MarkLostRequest>
+                    for MarkLostSvc<T> {
+                        type Response = super::MarkLostReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MarkLostRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::mark_lost(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MarkLostSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

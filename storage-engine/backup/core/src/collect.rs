@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_intact, twice};
 use crate::evidence::{Evidence, Live};
-use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
+use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, Origin};
 use crate::holds::Hold;
 use crate::mutation::Mutation;
 use crate::notes::note;
@@ -210,7 +210,12 @@ impl Repository {
     /// Deletes notes of verification and damage that are about nothing any more.
     fn drop_notes(&self) -> Result<()> {
         // No manifest is damaged, or the collection would not have come here.
-        self.delete_all(self.noted_manifests()?.iter().map(|id| note(&id.manifest())))?;
+        for key in self.noted_manifests()?.iter().map(BackupId::manifest) {
+            let manifest: Option<Manifest> = if_intact(twice(|| self.read_manifest(&key)))?;
+            if manifest.is_none_or(|own| own.lost.is_empty()) {
+                self.delete_unless_locked(&note(&key))?;
+            }
+        }
         let notes: BTreeSet<(Id, u64, String)> = self.verifications(None)?;
         let backups = self.backups(None)?.into_iter().chain(self.receipts(None)?.into_keys());
         let mut kept: BTreeSet<Id> = backups.map(|id| id.session).collect();

@@ -31,7 +31,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// All blocks of these chunks, in any order. Zeros have no data.
+    /// All blocks of these chunks but the lost ones, in any order. Zeros have no data.
     pub fn read(&self, repository: &Repository, manifest: &Manifest, chunks: &[u64]) -> Result<Vec<(Run, Bytes)>> {
         let (mut visible, mut pieces): (Vec<Extent>, Vec<(Run, Bytes)>) = (Vec::new(), Vec::new());
         for &chunk in chunks {
@@ -50,7 +50,7 @@ impl Index {
                     break;
                 }
             }
-            pieces.extend(runs(chunk, !with_data).map(|run| (run, Bytes::new())));
+            pieces.extend(runs(chunk, !with_data & !manifest.lost.mask(chunk)).map(|run| (run, Bytes::new())));
         }
         fetch(repository, &visible, |run: Run, data: Bytes| {
             pieces.push((run, data));

@@ -73,7 +73,7 @@ impl Repository {
         })
     }
 
-    /// The backups whose manifests were once found damaged. Such a note only has the list read the manifest.
+    /// The backups whose manifests were once found damaged, or list lost blocks. Such a note only has the list read the manifest.
     pub(crate) fn noted_manifests(&self) -> Result<BTreeSet<BackupId>> {
         self.scan("damaged/backups/", |object: Object| {
             BackupId::parse(object.key.strip_prefix("damaged/")?)

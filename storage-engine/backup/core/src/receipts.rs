@@ -10,9 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, Manifest, Origin, TOMBSTONE};
 use crate::holds::Hold;
+use crate::notes::note;
 use crate::repository::{Repository, folder};
 use crate::store::{Object, Span};
 
@@ -81,6 +84,10 @@ impl Repository {
     /// False if the manifest is not there any more.
     pub(crate) fn write_receipt(&self, id: &BackupId, manifest: &Manifest) -> Result<bool> {
         let key: String = receipt(id, &Origin::of(&manifest.subject));
+        // A list reads no manifest that has a receipt and no note.
+        if !manifest.lost.is_empty() {
+            self.store.create(&note(&id.manifest()), Bytes::new(), None).wait()?;
+        }
         self.create_record(&key, &Generation::needed_by(manifest), None)?;
         if self.has_manifest(id)? {
             return Ok(true);

@@ -28,6 +28,15 @@ pub struct Listed {
     pub verified_unix_s: Option<u64>,
     /// Whether its manifest, or an object that it needs, was found damaged.
     pub is_damaged: bool,
+    /// What it lacks, because its volume had lost that.
+    pub lost_bytes: u64,
+}
+
+impl Listed {
+    /// Whether all of its volume can be restored from it, as far as is known.
+    pub const fn is_good(&self) -> bool {
+        !self.is_damaged && self.lost_bytes == 0
+    }
 }
 
 impl Repository {
@@ -71,11 +80,13 @@ impl Repository {
         trusted = &trusted - &self.noted_manifests()?;
         let describe = |id: BackupId| {
             let is_doubtful: bool = !damaged.is_empty() || !trusted.contains(&id);
-            let is_damaged: bool =
-                is_doubtful && if_intact(self.manifest(&id))?.is_none_or(|manifest| damaged.touches(&manifest));
+            let read: Option<Result<Manifest>> = is_doubtful.then(|| self.manifest(&id));
+            let manifest: Option<Manifest> = read.map_or(Ok(None), if_intact)?;
+            let is_damaged: bool = is_doubtful && manifest.as_ref().is_none_or(|own| damaged.touches(own));
             Ok(Listed {
                 verified_unix_s: verified.get(&id.session).copied().filter(|_| !is_damaged),
                 is_damaged,
+                lost_bytes: manifest.map_or(0, |own| own.lost.bytes()),
                 id,
             })
         };

@@ -38,7 +38,7 @@ pub trait Sink {
 }
 
 impl Repository {
-    /// Writes a backup's data from a checkpoint on. What is found damaged is not used by later backups.
+    /// Writes a backup's data from a checkpoint on. The caller marks [`Manifest::lost`] first. What is found damaged is not used by later backups.
     pub fn restore(&self, id: &BackupId, manifest: &Manifest, from: Checkpoint, sink: &mut dyn Sink) -> Result<()> {
         self.copy(id, manifest, from, sink)
             .map_err(|error| self.explain(id, error))

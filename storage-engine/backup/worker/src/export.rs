@@ -1,4 +1,5 @@
-//! Reads an NBD export in batches. An interrupted batch is retried on a new connection.
+//! Reads an NBD export in batches. An interrupted batch is retried on a new connection. A request that fails with an I/O error is
+//! repeated block by block, and the blocks that fail again are lost if the engines list them.
 //!
 //! Unless the caller sets a rate, the export is opened with `priority=background`, and read with the largest window, 4 MiB: the engines
 //! then pace the reads by what their clients feel.
@@ -11,8 +12,9 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use cairn_api::control as api;
+use cairn_api::units::BLOCK_SIZE;
+use cairn_backup_core::backup::Blocks;
 use cairn_backup_core::format::{BLOCK_BYTES, Run};
 use cairn_backup_core::{Error, Pending, Result};
 use cairn_backup_store::spawn;
@@ -32,6 +34,8 @@ const REQUESTS_MAX: usize = 256;
 const RATE_MIN: u64 = 128 << 20;
 /// In the name of an export: its reads give way to clients.
 const BACKGROUND: &str = "priority=background";
+/// NBD's number for an I/O error.
+const EIO: u32 = 5;
 /// An engine that gives no reply for so long hangs, or has no majority.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
@@ -54,10 +58,9 @@ impl Export {
         })
     }
 
-    /// Ends with the data of all reads, one behind the other.
-    pub(crate) fn begin(self: &Arc<Self>, batch: Vec<Run>) -> Pending<Bytes> {
+    pub(crate) fn begin(self: &Arc<Self>, batch: Vec<Run>) -> Pending<Blocks> {
         if batch.is_empty() {
-            return Pending::new(|| Ok(Bytes::new()));
+            return Pending::new(|| Ok(Blocks::default()));
         }
         let export: Arc<Self> = Arc::clone(self);
         let task = self
@@ -102,7 +105,7 @@ impl Export {
         })
     }
 
-    fn attempt(&self, batch: &[Run]) -> Result<Bytes> {
+    fn attempt(&self, batch: &[Run]) -> Result<Blocks> {
         let what: String = format!("cannot use '{}'", self.name);
         let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         let connection: Connection = kept.take().map_or_else(|| self.open(&what), Ok)?;
@@ -112,9 +115,15 @@ impl Export {
             read.await
                 .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
         };
-        let (connection, data): (Connection, Vec<u8>) = spawn(&self.cluster.runtime, read).wait()?;
+        let (connection, data, failed): (Connection, Vec<u8>, Vec<u64>) = spawn(&self.cluster.runtime, read).wait()?;
+        if !failed.is_empty() {
+            self.cluster.confirm_lost(&self.snapshot.volume, &failed)?;
+        }
         *kept = Some(connection);
-        Ok(data.into())
+        Ok(Blocks {
+            data: data.into(),
+            lost: failed.into_iter().collect(),
+        })
     }
 }
 
@@ -174,22 +183,42 @@ struct Connection {
     bytes_per_s: u64,
 }
 
+/// A request, and the place for its data.
+type Read<'a> = (Run, &'a mut [u8]);
+
 impl Connection {
-    async fn read(mut self, runs: Vec<Run>) -> io::Result<(Self, Vec<u8>)> {
+    /// Returns the data of all runs, and the blocks that fail. Those are zeros in it.
+    async fn read(mut self, runs: Vec<Run>) -> io::Result<(Self, Vec<u8>, Vec<u64>)> {
         let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
-        let (mut left, mut room): (&[Run], &mut [u8]) = (&runs, &mut data);
-        while !left.is_empty() {
-            let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), self.bytes_per_s));
-            self.exchange(now, &mut room).await?;
-            left = later;
-        }
-        Ok((self, data))
+        let mut room: &mut [u8] = &mut data;
+        let reads = runs
+            .iter()
+            .filter_map(|run| Some((*run, room.split_off_mut(..run.bytes())?)));
+        let failed: Vec<Read<'_>> = self.read_all(reads.collect()).await?;
+        let singles = failed.into_iter().flat_map(|(run, place)| {
+            let blocks = run.range().map(|block| Run { block, blocks: 1 });
+            blocks.zip(place.chunks_mut(BLOCK_SIZE as usize))
+        });
+        let failed: Vec<Read<'_>> = self.read_all(singles.collect()).await?;
+        let failed: Vec<u64> = failed.iter().map(|(run, _)| run.block).collect();
+        Ok((self, data, failed))
     }
 
-    /// Reads to the front of `room`, which is cut off.
-    async fn exchange(&mut self, runs: &[Run], room: &mut &mut [u8]) -> io::Result<()> {
-        let (mut requests, mut places): (Vec<u8>, Vec<Option<&mut [u8]>>) = Default::default();
-        for (cookie, run) in (0_u64..).zip(runs) {
+    /// Returns those that end with an I/O error.
+    async fn read_all<'a>(&mut self, reads: Vec<Read<'a>>) -> io::Result<Vec<Read<'a>>> {
+        let runs: Vec<Run> = reads.iter().map(|(run, _)| *run).collect();
+        let (mut left, mut failed): (std::vec::IntoIter<Read<'a>>, Vec<Read<'a>>) = (reads.into_iter(), Vec::new());
+        while left.len() > 0 {
+            let rest: &[Run] = &runs[runs.len() - left.len()..];
+            let count: usize = window(rest, self.quickest.unwrap_or_default(), self.bytes_per_s);
+            self.exchange(left.by_ref().take(count).collect(), &mut failed).await?;
+        }
+        Ok(failed)
+    }
+
+    async fn exchange<'a>(&mut self, reads: Vec<Read<'a>>, failed: &mut Vec<Read<'a>>) -> io::Result<()> {
+        let mut requests: Vec<u8> = Vec::new();
+        for (cookie, (run, _)) in (0_u64..).zip(&reads) {
             nbd::send(
                 &mut requests,
                 &Request {
@@ -201,20 +230,22 @@ impl Connection {
                 },
             )
             .await?;
-            places.push(room.split_off_mut(..run.bytes()));
         }
+        let mut waiting: Vec<Option<Read<'a>>> = reads.into_iter().map(Some).collect();
         let begun = Instant::now();
         in_time(self.stream.write_all(&requests)).await?;
-        for _ in runs {
+        for _ in 0..waiting.len() {
             let reply: nbd::Reply = in_time(nbd::receive(&mut self.stream)).await?;
             self.quickest = Some(begun.elapsed().min(self.quickest.unwrap_or(Duration::MAX)));
-            if reply.error != 0 {
-                return Err(io::Error::from_raw_os_error(reply.error.cast_signed()));
-            }
-            let place: Option<&mut [u8]> = usize::try_from(reply.cookie)
+            let read: Read<'a> = usize::try_from(reply.cookie)
                 .ok()
-                .and_then(|index| places.get_mut(index)?.take());
-            in_time(self.stream.read_exact(place.ok_or(io::ErrorKind::InvalidData)?)).await?;
+                .and_then(|index| waiting.get_mut(index)?.take())
+                .ok_or(io::ErrorKind::InvalidData)?;
+            match reply.error {
+                0 => _ = in_time(self.stream.read_exact(read.1)).await?,
+                EIO => failed.push(read),
+                error => return Err(io::Error::from_raw_os_error(error.cast_signed())),
+            }
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use cairn_backup_core::{Error, Result};
 use crate::cluster::{Cluster, if_found};
 use crate::failures;
 
-/// Its value is `VOLUME_ID INDEX CREATED_UNIX_S SNAPSHOT NAME`.
+/// Its value is `VOLUME_ID INDEX CREATED_UNIX_S SNAPSHOT NAME SNAPSHOT_ID`. Earlier releases write and read the first five.
 pub(crate) const LABEL: &str = "cairn.storage/last-backup";
 
 /// A volume's labels, or changes of them, in which an empty value removes one.
@@ -25,7 +25,9 @@ pub struct LastBackup<'a> {
     /// When its snapshot was taken.
     pub created_unix_s: u64,
     /// The snapshot's position in the volume's log, which orders backups without a clock.
-    pub(crate) index: u64,
+    index: u64,
+    /// Unlike the index, it also rises across a salvage.
+    snapshot_id: Option<u64>,
     snapshot: &'a str,
 }
 
@@ -38,9 +40,16 @@ impl<'a> LastBackup<'a> {
             name,
             created_unix_s: created.parse().ok()?,
             index: index.parse().ok()?,
+            snapshot_id: words.get(5).and_then(|id| id.parse().ok()),
             snapshot,
         };
         (volume.parse() == Ok(volume_id)).then_some(last)
+    }
+
+    /// Whether a snapshot of the volume was taken after this backup's.
+    pub(crate) fn precedes(&self, later: &api::Snapshot) -> bool {
+        self.snapshot_id
+            .map_or(self.index < later.index, |id| id < later.snapshot_id)
     }
 }
 
@@ -51,11 +60,12 @@ pub(crate) fn record(labels: &Labels, snapshot: &api::Snapshot, backup: &str) ->
         index,
         created_unix_s,
         name,
+        snapshot_id,
         ..
     } = snapshot;
-    let value: String = format!("{volume_id} {index} {created_unix_s} {name} {backup}");
+    let value: String = format!("{volume_id} {index} {created_unix_s} {name} {backup} {snapshot_id}");
     LastBackup::of(*volume_id, labels)
-        .is_none_or(|last| last.index < *index)
+        .is_none_or(|last| last.precedes(snapshot))
         .then(|| (LABEL.to_owned(), value))
 }
 
@@ -104,6 +114,20 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_after_a_salvage_replaces_one_with_a_higher_index() {
+        let snapshot = |snapshot_id: u64, index: u64| api::Snapshot {
+            snapshot_id,
+            index,
+            ..Default::default()
+        };
+        let labels: Labels = record(&Labels::new(), &snapshot(5, 200), "monday")
+            .into_iter()
+            .collect();
+        assert!(record(&labels, &snapshot(6, 30), "tuesday").is_some());
+        assert_eq!(record(&labels, &snapshot(4, 199), "sunday"), None);
+    }
 
     #[test]
     fn a_label_of_another_volume_or_in_another_form_is_ignored() {

@@ -29,7 +29,7 @@ impl Cluster {
     /// Offers a volume what the backup has in its lost ranges, and waits until what it took is durable.
     pub fn repair(&self, repository: &Repository, manifest: &Manifest, name: &str) -> Result<Repaired> {
         let mut repaired: Repaired = Repaired::default();
-        let Some(before) = self.persist(|| self.losses(name))? else {
+        let Some(before) = self.persist(|| self.lost_blocks(name, false))? else {
             return Ok(repaired);
         };
         let index: Index = Index::default();
@@ -54,22 +54,13 @@ impl Cluster {
         }
         let (expected_bytes, begun): (u64, Instant) = (before.bytes.saturating_sub(repaired.bytes), Instant::now());
         loop {
-            repaired.lost = self.persist(|| self.losses(name))?;
+            repaired.lost = self.persist(|| self.lost_blocks(name, false))?;
             let left_bytes: u64 = repaired.lost.as_ref().map_or(0, |lost| lost.bytes);
             if left_bytes <= expected_bytes || begun.elapsed() >= self.engines.timeout() {
                 return Ok(repaired);
             }
             thread::sleep(PAUSE);
         }
-    }
-
-    /// Only a leader lists them, so without one an empty answer means nothing.
-    fn losses(&self, name: &str) -> Result<Option<api::LostBlocks>> {
-        let volume: api::Volume = self.volume_once(name)?;
-        if volume.leader.is_empty() {
-            return Err(Error::Unavailable(format!("volume '{name}' has no leader")));
-        }
-        Ok(volume.lost)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_backup_core::backup::Committed;
-use cairn_backup_core::format::BackupId;
+use cairn_backup_core::format::{BackupId, Digest, Lost};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use serde_json::{Value, json};
 
@@ -36,6 +36,15 @@ fn claim_objects(volume: &api::Volume) -> Option<String> {
     );
     own["metadata"]["namespace"] = claim.0.into();
     Some(json!([own, object]).to_string())
+}
+
+/// The engines refuse a volume whose losses they know. These are the ones that the backup has met.
+fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
+    lost.is_empty().then_some(()).ok_or_else(|| {
+        Error::Conflict(format!(
+            "volume '{volume}' has lost blocks, and stays awake: see `cairn runbook BlocksLost`"
+        ))
+    })
 }
 
 impl Cluster {
@@ -88,16 +97,18 @@ impl Cluster {
     fn yield_to_backups(&self, repository: &Repository, name: &str) -> Result<()> {
         let volume: api::Volume = self.volume(name)?;
         let labels: Labels = volume.labels.into_iter().collect();
-        let done: u64 = LastBackup::of(volume.volume_id, &labels).map_or(0, |last| last.index);
+        let done: Option<LastBackup<'_>> = LastBackup::of(volume.volume_id, &labels);
         // Without that label, a finished backup looks like a running one.
-        let age_s_max: u64 = if done == 0 {
+        let age_s_max: u64 = if done.is_none() {
             UNKNOWN_AGE_S_MAX
         } else {
             IDLE_MAX.as_secs()
         };
         let is_running = |snapshot: &api::Snapshot| {
             let has_failed: bool = labels.values().any(|value| *value == snapshot.name);
-            snapshot.index > done && !has_failed && snapshot.created_unix_s.abs_diff(crate::now_unix_s()) < age_s_max
+            done.is_none_or(|done| done.precedes(snapshot))
+                && !has_failed
+                && snapshot.created_unix_s.abs_diff(crate::now_unix_s()) < age_s_max
         };
         match self.snapshots_elsewhere(repository, name)?.into_iter().find(is_running) {
             Some(snapshot) => Err(Error::Locked(format!(
@@ -127,6 +138,7 @@ impl Cluster {
             keeps_existing: true,
         };
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
+        refuse_losses(&order.volume, &manifest.lost)?;
         let hold: Hold = Hold::of_sleep(&id);
         repository.hold(&hold, &manifest)?;
         repository.verify(&id, &manifest, &|done| progress("verifying", done, id.size_bytes))?;
@@ -138,7 +150,9 @@ impl Cluster {
                 api::Freeze::Never,
             )?
             .remove(0);
-        if snapshot.volume_id != order.volume_id || self.digest_of(repository, &snapshot, None)? != manifest.digest {
+        let (digest, lost): (Digest, Lost) = self.digest_of(repository, &snapshot, None)?;
+        refuse_losses(&order.volume, &lost)?;
+        if snapshot.volume_id != order.volume_id || digest != manifest.digest {
             return Err(Error::Conflict(format!(
                 "backup {id} differs from the volume, which stays awake"
             )));

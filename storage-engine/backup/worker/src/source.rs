@@ -4,9 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use cairn_api::control as api;
-use cairn_backup_core::backup::{Change, Changes, Side, Source};
+use cairn_backup_core::backup::{Blocks, Change, Changes, Side, Source};
 use cairn_backup_core::format::{BLOCK_BYTES, Run};
 use cairn_backup_core::{Error, Pending, Result};
 use tonic::Streaming;
@@ -93,7 +92,7 @@ impl Source for Snapshots<'_> {
         Box::new(self.difference(is_since_base, first))
     }
 
-    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes> {
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Blocks> {
         if let Some(rate) = self.bytes_per_s {
             std::thread::sleep(self.due.get().saturating_duration_since(Instant::now()));
             let bytes: u64 = runs.iter().map(|run| run.bytes() as u64).sum();
@@ -103,7 +102,7 @@ impl Source for Snapshots<'_> {
         match (side, &self.base_export) {
             (Side::New, _) => self.export.begin(runs),
             (Side::Base, Some(export)) => export.begin(runs),
-            (Side::Base, None) => Pending::new(|| Ok(Bytes::new())),
+            (Side::Base, None) => Pending::new(|| Ok(Blocks::default())),
         }
     }
 

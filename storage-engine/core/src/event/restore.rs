@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use cairn_api::ids::NodeId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 
 /// Blocks that are fetched together when a client needs one of them: 256 KiB.
@@ -17,6 +18,13 @@ pub enum RestoreStep {
     Supply(Vec<Supplied>),
     /// The backup has lost this chunk: reads of what is missing there fail, for some seconds.
     Lost(u64),
+    /// The backup lacks these blocks, because its volume had lost them. They are lost here too.
+    MarkLost {
+        /// At most as many as an entry has.
+        blocks: Range<u64>,
+        /// With `None`, only where the volume has nothing of its own yet. Otherwise everywhere, if this is the volume's holder.
+        standby: Option<NodeId>,
+    },
     /// All data below a block has been supplied: what is still missing there is zeros.
     Complete {
         /// That block.

@@ -24,10 +24,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_api::ids::NodeId;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_format::base::Base;
 use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
+use cairn_format::lost::{CRC_UNKNOWN, placeholder};
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
@@ -43,6 +45,9 @@ use crate::time::Timestamp;
 const WANTED_MAX: usize = 32;
 /// After so long the worker is asked for a lost chunk again: somebody may have put its object back.
 const LOST_TIME: Duration = Duration::from_secs(5);
+
+/// The checksums under which a payload is stored.
+type Checksums = fn(&[u8]) -> Vec<u32>;
 
 /// What a leader knows of its readers. A new one learns it anew.
 #[derive(Default)]
@@ -85,10 +90,11 @@ impl Group {
         if !self.may_propose(shared, origin) {
             return;
         }
-        if !self.map.base().is_some_and(Base::is_backup) {
+        let is_for_standby: bool = matches!(step, RestoreStep::MarkLost { standby: Some(_), .. });
+        if !is_for_standby && !self.map.base().is_some_and(Base::is_backup) {
             return shared.reply(group, origin, GatewayResult::Done);
         }
-        match &step {
+        let answer: Result<Option<GatewayResult>, Missing> = match &step {
             RestoreStep::Wanted => {
                 // Readers have asked again while a chunk was on its way.
                 let is_missing = |chunk: &u64| {
@@ -97,38 +103,77 @@ impl Group {
                 };
                 let wanted: Vec<u64> = self.demand.wanted.iter().copied().filter(is_missing).collect();
                 self.demand.wanted.clear();
-                shared.end_command(id, Ok(CommandReply::Wanted(wanted)));
+                return shared.end_command(id, Ok(CommandReply::Wanted(wanted)));
             }
             RestoreStep::Lost(chunk) => {
                 self.demand.lost.retain(|_, until| shared.now < *until);
                 self.demand.lost.insert(*chunk, shared.now.after(LOST_TIME));
-                shared.reply(group, origin, GatewayResult::Done);
+                Ok(Some(GatewayResult::Done))
             }
             RestoreStep::Complete { generation, .. } if *generation != self.membership.generation() => {
                 let reason: String = format!("group {group} was salvaged during its restore");
-                shared.end_command(id, Err(CommandError::Refused(reason)));
+                return shared.end_command(id, Err(CommandError::Refused(reason)));
             }
-            RestoreStep::Complete { below, .. } => {
-                let left: Range<u64> = self.map.base_range();
-                match below.0.min(left.end).saturating_sub(left.start) {
-                    0 => shared.reply(group, origin, GatewayResult::Done),
-                    skip => self.propose(
-                        shared,
-                        origin,
-                        &EntryHeader::Fill {
-                            lba: Lba(left.start),
-                            skip,
-                            block_crcs: Vec::new(),
-                        },
-                        Bytes::new(),
-                    ),
-                }
+            RestoreStep::Complete { below, .. } => Ok(self.complete(shared, origin, *below)),
+            RestoreStep::Supply(pieces) => self.supply(shared, origin, pieces, block_crcs),
+            RestoreStep::MarkLost { .. } if !self.all_take_placeholders(shared) => {
+                let reason: String = format!("a replica of group {group} is of a release that stores no lost blocks");
+                return shared.end_command(id, Err(CommandError::Refused(reason)));
             }
-            RestoreStep::Supply(pieces) => match self.supply(shared, origin, pieces) {
-                Ok(None) => {}
-                Ok(Some(result)) => shared.reply(group, origin, result),
-                Err(evicted) => shared.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
-            },
+            RestoreStep::MarkLost { blocks, standby } => self.mark_lost(shared, origin, blocks, *standby),
+        };
+        match answer {
+            Ok(None) => {}
+            Ok(Some(result)) => shared.reply(group, origin, result),
+            Err(evicted) => shared.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
+        }
+    }
+
+    /// The answer, unless it comes with an entry.
+    fn complete(&mut self, shared: &mut Shared, origin: Origin, below: Lba) -> Option<GatewayResult> {
+        let left: Range<u64> = self.map.base_range();
+        let skip @ 1.. = below.0.min(left.end).saturating_sub(left.start) else {
+            return Some(GatewayResult::Done);
+        };
+        let header: EntryHeader = EntryHeader::Fill {
+            lba: Lba(left.start),
+            skip,
+            block_crcs: Vec::new(),
+        };
+        self.propose(shared, origin, &header, Bytes::new());
+        None
+    }
+
+    /// Writes placeholders. A standby's are writes of its holder, and are fenced with it.
+    fn mark_lost(
+        &mut self,
+        shared: &mut Shared,
+        origin: Origin,
+        blocks: &Range<u64>,
+        standby: Option<NodeId>,
+    ) -> Result<Option<GatewayResult>, Missing> {
+        let count: u64 = blocks.end.saturating_sub(blocks.start);
+        if !(1..=ENTRY_BLOCKS_MAX.into()).contains(&count) || blocks.end > self.map.size_blocks() {
+            let error: BlockError = BlockError::Invalid("1 to 256 blocks of the volume can be marked as lost");
+            return Ok(Some(GatewayResult::Failed(error)));
+        }
+        let piece: Supplied = Supplied {
+            blocks: blocks.clone(),
+            data: placeholder(CRC_UNKNOWN)
+                .repeat(usize::try_from(count).unwrap_or(0))
+                .into(),
+        };
+        let crcs: Checksums = |data| vec![CRC_UNKNOWN; data.len() / BLOCK_SIZE as usize];
+        match standby {
+            None => self.supply(shared, origin, &[piece], crcs),
+            Some(_) if !self.leads_with_all_applied() => Ok(Some(GatewayResult::Retry)),
+            Some(holder) if holder != self.holder => Ok(Some(GatewayResult::Failed(BlockError::Fenced {
+                current: self.epoch.get(),
+            }))),
+            Some(_) => {
+                self.write(shared, origin, &self.header_for(&piece, crcs), piece.data);
+                Ok(None)
+            }
         }
     }
 
@@ -153,6 +198,7 @@ impl Group {
         shared: &mut Shared,
         origin: Origin,
         pieces: &[Supplied],
+        crcs: Checksums,
     ) -> Result<Option<GatewayResult>, Missing> {
         let is_sound = |Supplied { blocks, data }: &Supplied| {
             let count: u64 = blocks.end.saturating_sub(blocks.start);
@@ -182,15 +228,15 @@ impl Group {
         if !self.claim_free(shared, blocks)
             || !needed
                 .into_iter()
-                .all(|piece| self.append(shared, &self.header_for(&piece), piece.data))
+                .all(|piece| self.append(shared, &self.header_for(&piece, crcs), piece.data))
         {
             return Ok(Some(GatewayResult::Retry));
         }
-        self.propose(shared, origin, &self.header_for(&last), last.data);
+        self.propose(shared, origin, &self.header_for(&last, crcs), last.data);
         Ok(None)
     }
 
-    fn header_for(&self, piece: &Supplied) -> EntryHeader {
+    fn header_for(&self, piece: &Supplied, crcs: Checksums) -> EntryHeader {
         let (epoch, lba) = (self.epoch, Lba(piece.blocks.start));
         match piece.data.is_empty() {
             true => EntryHeader::Zero {
@@ -202,7 +248,7 @@ impl Group {
             false => EntryHeader::Write {
                 epoch,
                 lba,
-                block_crcs: block_crcs(&piece.data),
+                block_crcs: crcs(&piece.data),
             },
         }
     }

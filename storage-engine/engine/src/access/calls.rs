@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 89] = [
+pub(crate) const CALLS: [(&str, Nature); 91] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -48,6 +48,7 @@ pub(crate) const CALLS: [(&str, Nature); 89] = [
     ("GetCluster", Reads),
     ("GetHealth", Reads),
     ("GetKeyStatus", Reads),
+    ("GetLostBlocks", Reads),
     ("GetNode", Reads),
     ("GetPortal", Internal),
     ("GetRemains", Internal),
@@ -72,6 +73,7 @@ pub(crate) const CALLS: [(&str, Nature); 89] = [
     ("ListTenants", Reads),
     ("ListVolumes", Reads),
     ("LocateNode", Changes(&[Operator])),
+    ("MarkLost", Changes(&[CsiController])),
     ("MoveVolume", Changes(&[Operator, CsiController])),
     ("OfferDonor", Internal),
     ("OpenDisk", Internal),

@@ -34,6 +34,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "JoinCluster" => told::<api::JoinClusterRequest>(message),
         "LimitVolume" => told::<api::LimitVolumeRequest>(message),
         "LocateNode" => told::<api::LocateNodeRequest>(message),
+        "MarkLost" => told::<api::MarkLostRequest>(message),
         "MoveVolume" => told::<api::MoveVolumeRequest>(message),
         "ProtectVolume" => told::<api::ProtectVolumeRequest>(message),
         "ReportBackups" => told::<api::ReportBackupsRequest>(message),

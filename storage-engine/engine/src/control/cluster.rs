@@ -25,14 +25,16 @@ pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) 
         false => route::catalogue_soon(engine).await?,
     };
     let nodes = ask_everyone(engine, &catalogue).await;
-    let volumes = if asked.nodes_only || asked.without_volumes {
-        Vec::new()
+    let (volumes, deleted_with_losses): (Vec<api::Volume>, Vec<String>) = if asked.nodes_only || asked.without_volumes {
+        Default::default()
     } else {
         let survey = survey::survey(engine, &catalogue, None).await;
         let volumes = catalogue.visible_volumes();
-        volumes
-            .map(|volume| survey::describe(&catalogue, volume, &survey))
-            .collect()
+        let described = volumes.map(|volume| survey::describe(&catalogue, volume, &survey));
+        (
+            described.collect(),
+            super::lost::deleted_with_losses(&catalogue, &survey),
+        )
     };
     let cluster = catalogue.cluster.as_ref();
     let leader = engine.meta_leader_name().or_else(|| {
@@ -47,6 +49,7 @@ pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) 
         meta_leader: leader.unwrap_or_default(),
         nodes,
         volumes,
+        deleted_with_losses,
         former_nodes: convert::former_nodes(&catalogue),
         leaving_disk_ids: cluster
             .iter()

@@ -17,6 +17,7 @@ mod freeze;
 mod health;
 mod hung;
 pub(crate) mod iscsi;
+mod lost;
 mod moves;
 mod new_volume;
 mod points;
@@ -528,6 +529,14 @@ impl Control for ControlService {
         repair::repair(&self.engine, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn get_lost_blocks(&self, request: Request<api::GetLostBlocksRequest>) -> Reply<api::GetLostBlocksReply> {
+        lost::get(&self.engine, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn mark_lost(&self, request: Request<api::MarkLostRequest>) -> Reply<api::MarkLostReply> {
+        lost::mark(&self.engine, request).await
     }
 
     async fn offer_donor(&self, request: Request<api::OfferDonorRequest>) -> Reply<api::OfferDonorReply> {

@@ -35,8 +35,9 @@ pub(super) async fn repair(
             "the pieces have {blocks} blocks: send up to {ENTRY_BLOCKS_MAX} at a time"
         )));
     }
-    let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, &request.name).await?;
-    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let catalogue: Arc<Catalogue> =
+        route::catalogue_with(engine, |known| known.volume_or_kept(&request.name).is_some()).await?;
+    let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.name)?;
     if request.replica_id != 0 {
         let mut members = volume.members_and_coming();
         let member: Member = members

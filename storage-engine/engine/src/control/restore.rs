@@ -231,18 +231,27 @@ impl Session {
     }
 
     async fn ask(&self, step: RestoreStep) -> Result<CommandReply, Status> {
-        let begun = Instant::now();
-        loop {
-            match ask(&self.thread, Command::Restore(self.group, step.clone()), PATIENCE).await {
-                // A client writes the same blocks or has just attached, or garbage is being collected.
-                Err(AskError::Core(CommandError::Refused(_) | CommandError::NoSpace)) if begun.elapsed() < PATIENCE => {
-                    sleep(PAUSE).await;
-                }
-                Err(AskError::Core(CommandError::NoSpace)) => {
-                    return Err(Status::resource_exhausted("its pool is full; free up space"));
-                }
-                result => return result.map_err(|error| Status::unavailable(error.to_string())),
+        ask_leader(&self.thread, self.group, step).await
+    }
+}
+
+/// Repeats a step for as long as the leader's refusal may pass.
+pub(super) async fn ask_leader(
+    thread: &Arc<dyn DiskThread>,
+    group: GroupId,
+    step: RestoreStep,
+) -> Result<CommandReply, Status> {
+    let begun = Instant::now();
+    loop {
+        match ask(thread, Command::Restore(group, step.clone()), PATIENCE).await {
+            // A client writes the same blocks or has just attached, or garbage is being collected.
+            Err(AskError::Core(CommandError::Refused(_) | CommandError::NoSpace)) if begun.elapsed() < PATIENCE => {
+                sleep(PAUSE).await;
             }
+            Err(AskError::Core(CommandError::NoSpace)) => {
+                return Err(Status::resource_exhausted("its pool is full; free up space"));
+            }
+            result => return result.map_err(|error| Status::unavailable(error.to_string())),
         }
     }
 }

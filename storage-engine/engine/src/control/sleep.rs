@@ -44,6 +44,12 @@ async fn order(
             "it is attached: disconnect its client, or run `cairn volume detach`",
         )));
     }
+    // Sleep drops the checksums by which they could be repaired, and the replicas that list them.
+    if status.lost.is_some() {
+        return Err(Status::failed_precondition(text(
+            "it has lost blocks: see `cairn runbook BlocksLost`",
+        )));
+    }
     let order: api::SleepOrder = api::SleepOrder {
         volume: volume.name.clone(),
         volume_id: volume.group.get(),

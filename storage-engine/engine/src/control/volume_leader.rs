@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(super) struct Leader {
     pub(super) catalogue: Arc<Catalogue>,
     pub(super) volume: VolumeRecord,
-    thread: Arc<dyn DiskThread>,
+    pub(super) thread: Arc<dyn DiskThread>,
 }
 
 pub(super) enum Found {

@@ -178,6 +178,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             backup: origin.backup.clone(),
             whole: origin.is_whole(),
             lost: origin.lacks_base(),
+            still_needed: !origin.is_released,
             size_bytes: origin.size_bytes,
             filled_bytes: if origin.is_whole() { origin.size_bytes } else { 0 },
         }),

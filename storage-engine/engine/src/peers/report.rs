@@ -9,7 +9,8 @@ use cairn_api::ids::NodeId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
 use cairn_catalogue::{
-    Catalogue, Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand, codec,
+    Catalogue, Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand,
+    VolumeRecord, codec,
 };
 use tonic::{Code, Request, Response, Status};
 
@@ -189,6 +190,7 @@ pub(crate) async fn report_snapshot(
         request,
         report_snapshot,
         |engine, request: api::ReportSnapshotRequest| async move {
+            refuse_earlier_generation(&engine.meta.view(), &request)?;
             let command = SnapshotCommand::Report {
                 group: GroupId(request.volume_id),
                 snapshot: SnapshotId(request.snapshot_id),
@@ -198,6 +200,17 @@ pub(crate) async fn report_snapshot(
             Ok(api::ReportSnapshotReply {})
         }
     )
+}
+
+/// A replica that a salvage has fenced may still lead its old quorum, and take or delete snapshots that the survivor does not.
+fn refuse_earlier_generation(catalogue: &Catalogue, report: &api::ReportSnapshotRequest) -> Result<(), Status> {
+    let volume: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(report.volume_id));
+    match report.generation.zip(volume) {
+        Some((own, volume)) if own < volume.member_changes.generation().into() => {
+            Err(Status::aborted(format!("volume '{}' was salvaged since", volume.name)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Tells the meta leader that a replica of a clone is whole, wherever the leader is.
@@ -246,4 +259,29 @@ fn take_silences(engine: &Engine, request: api::ReportSilenceRequest) -> Result<
         .reports()
         .take(node, request, &engine.meta.view(), engine.planning.now());
     Ok(api::ReportSilenceReply {})
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::samples::{add_volume, sample};
+    use cairn_core::membership::first_revision;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_report_from_before_a_salvage_is_refused() {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+        let salvage = |volume: &mut VolumeRecord| volume.member_changes.revision = first_revision(1);
+        catalogue.volumes.update(group, salvage).unwrap();
+        let is_taken = |generation: Option<u32>| {
+            let report: api::ReportSnapshotRequest = api::ReportSnapshotRequest {
+                volume_id: group.get(),
+                generation,
+                ..Default::default()
+            };
+            refuse_earlier_generation(&catalogue, &report).is_ok()
+        };
+        assert_eq!([Some(0), Some(1), None].map(is_taken), [false, true, true]);
+    }
 }

@@ -31,6 +31,13 @@ pub(super) struct SnapshotDriver {
     problems: BTreeMap<GroupId, String>,
 }
 
+/// The replica that leads a volume here.
+#[derive(Clone, Copy)]
+struct Leader {
+    disk: DiskId,
+    generation: u8,
+}
+
 /// The volumes that have something to do, of which a replica is here.
 fn wanted(view: &Catalogue) -> BTreeSet<GroupId> {
     let pending = view.snapshots.with(SnapshotKey::Pending);
@@ -60,7 +67,11 @@ impl Task for SnapshotDriver {
             if status.role != Role::Leader {
                 continue;
             }
-            if let Err(problem) = volume(engine, &view, disk, group).await
+            let leader: Leader = Leader {
+                disk,
+                generation: status.membership.generation(),
+            };
+            if let Err(problem) = volume(engine, &view, leader, group).await
                 && self.problems.get(&group) != Some(&problem)
             {
                 tracing::info!(volume = view.group_name(group), problem, "snapshots have to wait");
@@ -72,7 +83,7 @@ impl Task for SnapshotDriver {
 }
 
 /// What is to be done for one volume, in the order of the numbers: a later one spends those before it.
-async fn volume(engine: &Arc<Engine>, view: &Catalogue, disk: DiskId, group: GroupId) -> Result<(), String> {
+async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: GroupId) -> Result<(), String> {
     // The salvage would delete a snapshot that it has not found on the survivor.
     if view
         .volumes
@@ -85,8 +96,8 @@ async fn volume(engine: &Arc<Engine>, view: &Catalogue, disk: DiskId, group: Gro
         match snapshot.phase {
             // Whoever coordinates those that are made together makes it, and it comes before those with higher numbers.
             SnapshotPhase::Creating if snapshot.together.is_some() => return Ok(()),
-            SnapshotPhase::Creating => make(engine, disk, snapshot).await?,
-            SnapshotPhase::Deleting => delete(engine, disk, snapshot).await?,
+            SnapshotPhase::Creating => make(engine, leader, snapshot).await?,
+            SnapshotPhase::Deleting => delete(engine, leader, snapshot).await?,
             SnapshotPhase::Ready => {}
         }
     }
@@ -100,21 +111,21 @@ async fn ask_core(engine: &Arc<Engine>, disk: DiskId, command: Command) -> Resul
         .map_err(|error| error.to_string())
 }
 
-async fn make(engine: &Arc<Engine>, disk: DiskId, record: &SnapshotRecord) -> Result<(), String> {
+async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), String> {
     let (group, snapshot) = (record.group, record.id);
     let command: Command = match record.kind {
         SnapshotKind::Plain => Command::CreateSnapshot { group, snapshot },
         SnapshotKind::Kept(point) => Command::History(group, HistoryStep::Keep { snapshot, point }),
         SnapshotKind::BeforeRevert(target) => Command::History(group, HistoryStep::Revert { snapshot, target }),
     };
-    let reply: CommandReply = ask_core(engine, disk, command).await?;
+    let reply: CommandReply = ask_core(engine, leader.disk, command).await?;
     if matches!(reply, CommandReply::Done) && record.kind != SnapshotKind::Plain {
-        return delete(engine, disk, record).await;
+        return delete(engine, leader, record).await;
     }
     let CommandReply::Committed(index) = reply else {
         return Err(format!("the core answered a snapshot with {reply:?}"));
     };
-    let size_bytes = match ask_core(engine, disk, Command::Snapshots(group)).await? {
+    let size_bytes = match ask_core(engine, leader.disk, Command::Snapshots(group)).await? {
         CommandReply::Snapshots(found) => found.iter().find(|one| one.id == snapshot).map(|one| one.size_blocks),
         _ => None,
     };
@@ -125,19 +136,21 @@ async fn make(engine: &Arc<Engine>, disk: DiskId, record: &SnapshotRecord) -> Re
         deleted: false,
         index: index.get(),
         size_bytes,
+        generation: Some(leader.generation.into()),
     };
     tell(engine, made).await?;
     tracing::info!(%group, %snapshot, name = record.name, %index, "made a snapshot");
     Ok(())
 }
 
-async fn delete(engine: &Arc<Engine>, disk: DiskId, record: &SnapshotRecord) -> Result<(), String> {
+async fn delete(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), String> {
     let (group, snapshot) = (record.group, record.id);
-    ask_core(engine, disk, Command::DeleteSnapshot { group, snapshot }).await?;
+    ask_core(engine, leader.disk, Command::DeleteSnapshot { group, snapshot }).await?;
     let deleted = api::ReportSnapshotRequest {
         volume_id: group.get(),
         snapshot_id: snapshot.get(),
         deleted: true,
+        generation: Some(leader.generation.into()),
         ..api::ReportSnapshotRequest::default()
     };
     tell(engine, deleted).await?;

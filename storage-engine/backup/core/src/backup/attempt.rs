@@ -2,17 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::known::Known;
 use super::packer::Packer;
 use super::plan::{Job, Plan};
-use super::source::{Side, Source};
+use super::source::{Blocks, Side, Source};
 use super::survey::Survey;
 use super::{Request, Reuse};
 use crate::error::{Error, Result, if_intact};
 use crate::format::{
-    BLOCK, BackupId, CHUNK_BLOCKS, Figures, Footer, Generation, Layer, Manifest, ObjectId, PackUse, Run, runs,
+    BLOCK, BackupId, CHUNK_BLOCKS, Figures, Footer, Generation, Layer, Lost, Manifest, ObjectId, PackUse, Run, runs,
 };
 use crate::layers::View;
 use crate::mutation::Mutation;
@@ -42,8 +40,8 @@ pub(super) struct Attempt<'a> {
 /// Chunks whose blocks are being read.
 struct Batch {
     jobs: Vec<Job>,
-    new: Pending<Bytes>,
-    old: Pending<Bytes>,
+    new: Pending<Blocks>,
+    old: Pending<Blocks>,
 }
 
 impl<'a> Attempt<'a> {
@@ -103,18 +101,20 @@ impl<'a> Attempt<'a> {
             earlier = self.learn(&mut packer.known)?;
         }
         let (is_incremental, next_chunk): (bool, u64) = (self.base.is_some(), packer.footer.chunks.end);
+        let nothing: Lost = Lost::default();
         let plan = Plan {
             changes: Box::new(source.changes(is_incremental, next_chunk * CHUNK_BLOCKS).fuse()),
             change: None,
             earlier: View::new(self.repository, &earlier),
             is_incremental,
+            lacking: self.base.as_ref().map_or(&nothing, |base| &base.lost),
             replaced: &replaced,
             next_chunk,
         };
         copy(plan, source, &mut packer)?;
         let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
         let turn: u64 = self.base.as_ref().map_or(0, |base| base.next_sample_block);
-        let survey = Survey::of(self.repository, self.id, &layers, turn)?;
+        let survey = Survey::of(self.repository, self.id, &layers, &packer.lost, turn)?;
         let mut manifest: Manifest = self.describe(&packer, layers, &survey);
         manifest.pack_bytes = self.repository.measure(self.id, &manifest)?;
         let agrees: bool = Mutation::NoSample.is_on() || survey.agrees_with(self.repository, source)?;
@@ -143,6 +143,7 @@ impl<'a> Attempt<'a> {
         Manifest {
             subject: self.request.subject.clone(),
             digest: packer.footer.digest,
+            lost: packer.lost.clone(),
             figures,
             locked_until_unix_s: 0,
             data_locked_until_unix_s: 0,
@@ -233,18 +234,17 @@ fn copy(mut plan: Plan<'_>, source: &dyn Source, packer: &mut Packer<'_>) -> Res
     let mut next: Batch = begin_batch(&mut plan, source)?;
     while !next.jobs.is_empty() {
         let Batch { jobs, new, old } = std::mem::replace(&mut next, begin_batch(&mut plan, source)?);
-        let (new, old): (Bytes, Bytes) = (new.wait()?, old.wait()?);
+        let (mut new, mut old): (Blocks, Blocks) = (new.wait()?, old.wait()?);
         let bytes_of = |mask: fn(&Job) -> u64| {
             jobs.iter()
                 .map(|job| mask(job).count_ones() as usize * BLOCK)
                 .sum::<usize>()
         };
-        if (new.len(), old.len()) != (bytes_of(|job| job.new), bytes_of(|job| job.old)) {
+        if (new.data.len(), old.data.len()) != (bytes_of(|job| job.new), bytes_of(|job| job.old)) {
             return Err(Error::internal(
                 "the volume gave another number of bytes than was asked for",
             ));
         }
-        let (mut new, mut old): (&[u8], &[u8]) = (&new, &old);
         jobs.iter().try_for_each(|job| packer.add(job, &mut new, &mut old))?;
         source.progress(packer.footer.figures.changed_bytes);
     }

@@ -4,6 +4,9 @@
 //! If the snapshot of an earlier backup still exists, the backup is incremental. Changed blocks are read from both snapshots, equal ones
 //! are not stored, and the digest is updated from the difference. An attempt that finds a fault in the data that it reuses is abandoned,
 //! and later attempts reuse less.
+//!
+//! A block that the volume has lost is taken from the backup before if it has not changed since. Otherwise the manifest lists it, and
+//! each later backup reads it again, because a repair is no change.
 
 mod attempt;
 mod known;
@@ -19,7 +22,7 @@ use crate::mutation::Mutation;
 use crate::repository::Repository;
 use crate::store::{AHEAD, pipelined};
 use attempt::Attempt;
-pub use source::{Change, Changes, Side, Source};
+pub use source::{Blocks, Change, Changes, Side, Source};
 
 /// Data is locked for up to so much longer than its backup, so that the next backups need not extend its locks.
 const LOCK_STEP_S: u64 = 30 * 86_400;

@@ -1,14 +1,16 @@
 //! Turns blocks into frames, packs and a layer.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use zstd::bulk::Compressor;
 
 use super::known::Known;
 use super::plan::Job;
+use super::source::Blocks;
 use crate::error::{Error, Result};
-use crate::format::{BLOCK, BLOCK_BYTES, Extent, Footer, Frame, Hash, Id, ObjectId, Place, Run, runs};
+use crate::fetch::fetch;
+use crate::format::{BLOCK, BLOCK_BYTES, Extent, Footer, Frame, Hash, Id, Lost, ObjectId, Place, Run, runs};
 use crate::layers::LayerWriter;
 use crate::mutation::Mutation;
 use crate::repository::Repository;
@@ -22,6 +24,8 @@ const PACK_SLACK_BYTES: usize = PACK_BYTES / 15;
 const FRAME_BYTES: usize = if cfg!(test) { 8 } else { 64 } * BLOCK;
 /// Packs on their way to the store while the next one is filled.
 const UPLOADS_MAX: usize = 2;
+/// Chunks with lost blocks that a manifest lists: 2 MiB of it.
+const LOST_CHUNKS_MAX: usize = if cfg!(test) { 20 } else { 64 << 10 };
 
 pub(super) struct Packer<'a> {
     repository: &'a Repository,
@@ -29,6 +33,8 @@ pub(super) struct Packer<'a> {
     pub(super) layer: LayerWriter<'a>,
     /// That of the open pack, as far as it goes.
     pub(super) footer: Footer,
+    /// What the backup lacks.
+    pub(super) lost: Lost,
     id: ObjectId,
     pack: BytesMut,
     frame: Vec<u8>,
@@ -38,8 +44,13 @@ pub(super) struct Packer<'a> {
     uploads: VecDeque<(Pending<bool>, Bytes)>,
 }
 
-/// Takes the blocks of a mask from the front of `data`, each to its place in the chunk.
-fn spread<'d>(mask: u64, data: &mut &'d [u8]) -> [&'d [u8]; 64] {
+/// Takes the blocks of a mask from the front of what was read.
+fn split(mask: u64, read: &mut Blocks) -> Bytes {
+    read.data.split_to(mask.count_ones() as usize * BLOCK)
+}
+
+/// Puts each block of a mask to its place in the chunk.
+fn spread(mask: u64, mut data: &[u8]) -> [&[u8]; 64] {
     std::array::from_fn(|index| {
         (mask >> index & 1 == 1)
             .then(|| data.split_off(..BLOCK))
@@ -55,6 +66,7 @@ impl<'a> Packer<'a> {
             known,
             layer: LayerWriter::new(repository, ObjectId(session, 0)),
             footer,
+            lost: Lost::default(),
             id: ObjectId(session, 0),
             pack: BytesMut::new(),
             frame: Vec::new(),
@@ -78,9 +90,49 @@ impl<'a> Packer<'a> {
     }
 
     /// Stores what differs in a chunk, whose blocks are taken from the front of `new` and `old`.
-    pub(super) fn add(&mut self, job: &Job, new: &mut &[u8], old: &mut &[u8]) -> Result<()> {
+    pub(super) fn add(&mut self, job: &Job, new: &mut Blocks, old: &mut Blocks) -> Result<()> {
+        let (lost_new, lost_old): (u64, u64) = (new.lost.mask(job.chunk), old.lost.mask(job.chunk));
+        self.note_lost(job.chunk, lost_new & job.changed)?;
+        let kept: BTreeMap<usize, Bytes> = self.fetch_earlier(job, lost_old | lost_new & !job.changed)?;
+        let (new, old): (Bytes, Bytes) = (split(job.new, new), split(job.old, old));
+        let (mut new, mut old): ([&[u8]; 64], [&[u8]; 64]) = (spread(job.new, &new), spread(job.old, &old));
+        for (&index, data) in kept.iter().filter(|_| !Mutation::LostBaseTakenForZeros.is_on()) {
+            match job.changed >> index & 1 {
+                1 => old[index] = data,
+                _ => new[index] = data,
+            }
+        }
+        self.store(job, &new, &old)
+    }
+
+    fn note_lost(&mut self, chunk: u64, mask: u64) -> Result<()> {
+        self.lost.insert(chunk, mask);
+        if mask != 0 && !Mutation::LossResumed.is_on() {
+            self.footer.base = Some(self.id.0);
+        }
+        if self.lost.chunk_count() > LOST_CHUNKS_MAX {
+            return Err(Error::Failed(format!(
+                "the volume has lost blocks in more than {LOST_CHUNKS_MAX} chunks of 256 KiB, which is the most that a backup lists: see `cairn runbook BlocksLost`, or save the rest with `cairn disk export`"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The blocks of a mask as the backup before has them, by their places in the chunk.
+    fn fetch_earlier(&self, job: &Job, mask: u64) -> Result<BTreeMap<usize, Bytes>> {
+        let mut found: BTreeMap<usize, Bytes> = BTreeMap::new();
+        if mask != 0 {
+            let wanted: Vec<Extent> = job.earlier.iter().flat_map(|extent| extent.without(!mask)).collect();
+            fetch(self.repository, &wanted, |run: Run, data: Bytes| {
+                found.extend(run.indices().zip(data.chunks(BLOCK).map(|block| data.slice_ref(block))));
+                Ok(())
+            })?;
+        }
+        Ok(found)
+    }
+
+    fn store(&mut self, job: &Job, new: &[&[u8]; 64], old: &[&[u8]; 64]) -> Result<()> {
         let key = &self.repository.key;
-        let (new, old): ([&[u8]; 64], [&[u8]; 64]) = (spread(job.new, new), spread(job.old, old));
         let (mut hashes, mut stored, mut zeros): ([Hash; 64], u64, u64) = ([Hash::default(); 64], 0, 0);
         for (index, block) in runs(job.chunk, job.changed | job.forced).flat_map(|run| run.indices().zip(run.block..)) {
             let bit: u64 = 1 << index;

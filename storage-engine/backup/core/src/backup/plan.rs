@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use super::source::{Change, Changes};
 use crate::error::Result;
-use crate::format::{CHUNK_BLOCKS, Extent, ObjectId};
+use crate::format::{CHUNK_BLOCKS, Extent, Lost, ObjectId};
 use crate::layers::View;
+use crate::mutation::Mutation;
 
 /// A chunk. The numbers have a bit for each of its blocks.
 #[derive(Default)]
 pub(super) struct Job {
     pub(super) chunk: u64,
-    /// What the volume says has changed.
+    /// What the volume says has changed, and what the base lacks.
     pub(super) changed: u64,
     /// What has to be stored again, changed or not.
     pub(super) forced: u64,
@@ -29,6 +30,8 @@ pub(super) struct Plan<'a> {
     pub(super) earlier: View<'a>,
     /// Whether the earlier backup is built on, or only a hint for what is stored already.
     pub(super) is_incremental: bool,
+    /// What the backup that is built on lacks.
+    pub(super) lacking: &'a Lost,
     /// Packs that the backup is to do without.
     pub(super) replaced: &'a BTreeSet<ObjectId>,
     pub(super) next_chunk: u64,
@@ -43,7 +46,8 @@ impl Plan<'_> {
             } else {
                 None
             };
-            let Some(chunk) = changed.into_iter().chain(kept).min() else {
+            let lacking: Option<u64> = self.lacking.next_chunk(self.next_chunk);
+            let Some(chunk) = [changed, kept, lacking].into_iter().flatten().min() else {
                 return Ok(None);
             };
             let job: Job = self.job(chunk.max(self.next_chunk))?;
@@ -67,6 +71,7 @@ impl Plan<'_> {
     fn job(&mut self, chunk: u64) -> Result<Job> {
         let mut job = Job {
             chunk,
+            changed: self.lacking.mask(chunk) * u64::from(!Mutation::LossForgotten.is_on()),
             earlier: self.earlier.take(chunk)?,
             ..Job::default()
         };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::Result;
-use crate::format::Run;
+use crate::format::{Lost, Run};
 use crate::store::Pending;
 
 /// Blocks that differ between two snapshots.
@@ -18,6 +18,15 @@ pub struct Change {
 /// Changes in the order of their blocks.
 pub type Changes<'a> = Box<dyn Iterator<Item = Result<Change>> + 'a>;
 
+/// The result of a read.
+#[derive(Clone, Default, Debug)]
+pub struct Blocks {
+    /// That of all runs, one behind the other.
+    pub data: Bytes,
+    /// Those that the volume has lost. Their data is zeros.
+    pub lost: Lost,
+}
+
 /// Which snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
@@ -31,8 +40,8 @@ pub enum Side {
 pub trait Source {
     /// From a block on: what changed since the base, or all that the snapshot holds.
     fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_>;
-    /// The data of these runs, one behind the other.
-    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes>;
+    /// Reads these runs.
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Blocks>;
     /// Fails unless all that was read so far came from the snapshots that the backup began with.
     fn confirm(&self, is_since_base: bool) -> Result<()>;
     /// So many bytes of the changes are done.

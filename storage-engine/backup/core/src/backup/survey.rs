@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::source::{Side, Source};
+use super::source::{Blocks, Side, Source};
 use crate::error::Result;
 use crate::fetch::fetch;
-use crate::format::{BLOCK, BLOCK_BYTES, BackupId, CHUNK_BLOCKS, Extent, Layer, ObjectId, Run, is_zero, runs};
+use crate::format::{BLOCK, BLOCK_BYTES, BackupId, CHUNK_BLOCKS, Extent, Layer, Lost, ObjectId, Run, is_zero, runs};
 use crate::layers::View;
 use crate::repository::Repository;
 
@@ -30,7 +30,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn of(repository: &Repository, id: &BackupId, layers: &[Layer], turn: u64) -> Result<Self> {
+    pub(super) fn of(repository: &Repository, id: &BackupId, layers: &[Layer], lost: &Lost, turn: u64) -> Result<Self> {
         let mut random = blake3::Hasher::new().update(&id.session.0).finalize_xof();
         let mut draw = || {
             let mut bytes: [u8; 8] = [0; 8];
@@ -39,7 +39,8 @@ impl Survey {
         };
         let chunks: u64 = id.size_bytes / BLOCK_BYTES / CHUNK_BLOCKS;
         let mut holes: BTreeMap<u64, u64> = (0..CHUNKS)
-            .filter_map(|_| Some((draw().checked_rem(chunks)?, u64::MAX)))
+            .filter_map(|_| draw().checked_rem(chunks))
+            .map(|chunk| (chunk, !lost.mask(chunk)))
             .collect();
         // Those with the lowest lots.
         let mut sample: BTreeMap<u64, Extent> = BTreeMap::new();
@@ -89,15 +90,15 @@ impl Survey {
             .sum()
     }
 
-    /// Whether the sample is what the snapshot holds.
+    /// Whether the sample is what the snapshot holds, as far as that can be read.
     pub(super) fn agrees_with(&self, repository: &Repository, source: &dyn Source) -> Result<bool> {
-        let mut agrees: bool = source
-            .read(Side::New, self.holes.clone())
-            .wait()?
-            .chunks(BLOCK)
-            .all(is_zero);
+        let holes: Blocks = source.read(Side::New, self.holes.clone()).wait()?;
+        let mut agrees: bool = holes.data.chunks(BLOCK).all(is_zero);
         fetch(repository, &self.extents, |run: Run, stored: Bytes| {
-            agrees &= source.read(Side::New, vec![run]).wait()? == stored;
+            let Blocks { data, lost }: Blocks = source.read(Side::New, vec![run]).wait()?;
+            let mut pairs = run.range().zip(data.chunks(BLOCK).zip(stored.chunks(BLOCK)));
+            agrees &=
+                data.len() == stored.len() && pairs.all(|(block, (own, kept))| own == kept || lost.contains(block));
             Ok(())
         })?;
         Ok(agrees)

@@ -71,7 +71,9 @@ impl Replicator<'_> {
                     },
                 )?;
                 if state == VolumeState::Fenced {
-                    self.site.unfence(volume, self.fence(role, &only, false)?[volume])?;
+                    let token: u64 = self.fence(role, &only, false)?[volume];
+                    self.require_whole(role, volume)?;
+                    self.site.unfence(volume, token)?;
                 }
                 Ok(())
             }

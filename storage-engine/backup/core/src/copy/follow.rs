@@ -46,10 +46,10 @@ impl Replicator<'_> {
         self.download(role, &own, round, positions)
     }
 
-    /// Whether a standby volume lacks the snapshot of the round on record, as after a salvage.
+    /// Whether a standby volume lacks the snapshot of the round on record, as after a salvage. That may have lost its fence, too.
     fn has_lost_round(self, role: &Role, own: &Record, round: &Round) -> Result<bool> {
         for volume in role.members_of(round) {
-            if self.site.state(&volume)? == VolumeState::Fenced
+            if self.site.state(&volume)? != VolumeState::Outside
                 && self.held(own, &volume)?.is_none()
                 && self.site.mark(&volume)?.holding != Holding::Own
             {
@@ -272,6 +272,10 @@ impl Download<'_> {
             &target.layers,
         );
         let mut rewriter: Rewriter<'_> = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
+        // Layers have lost blocks as zeros. So the base's are made that, and the target's are marked after all other writes.
+        if let Some(base) = base.as_ref().filter(|_| at.chunk == 0) {
+            rewriter.zero(base.lost.ranges().into_iter().map(Ok))?;
+        }
         loop {
             let before: Option<&str> = at.snapshot.as_deref().filter(|_| base.is_some());
             rewriter.apply(repository, &difference.window(&mut at.chunk)?, before, &mut at.added)?;
@@ -285,6 +289,7 @@ impl Download<'_> {
             self.copy.save(&mut self.record)?;
             self.copy.prune(self.role, &self.record, volume)?;
         }
+        rewriter.mark_lost(&target.lost)?;
         at.added.add(base.map(|base| base.digest).unwrap_or_default());
         let key: String = target
             .layers

@@ -9,6 +9,7 @@
 //! | `send` | the primary's rounds |
 //! | `follow`, `difference`, `rewrite` | the standby's rounds |
 //! | `release` | takes volumes out of a copy, without the repository |
+//! | `salvaged` | keeps half a round fenced after a salvage |
 
 mod difference;
 mod fencing;
@@ -18,6 +19,7 @@ mod records;
 mod release;
 mod rewrite;
 mod roles;
+mod salvaged;
 mod send;
 mod site;
 

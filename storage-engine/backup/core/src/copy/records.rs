@@ -130,6 +130,9 @@ pub struct Member {
     pub(super) lineage: (u64, u64),
     /// Its properties.
     pub shape: Shape,
+    /// What its backup lacks.
+    #[serde(default)]
+    pub lost_bytes: u64,
 }
 
 impl Member {

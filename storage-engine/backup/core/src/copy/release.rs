@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::records::{DIVERGED_PREFIX, PARTIAL, is_for_copy, name_of};
 use super::rewrite::Rewriter;
+use super::salvaged::last_complete;
 use super::site::{Holding, Mark, Site, VolumeState};
 use crate::error::{Error, Result};
 use crate::mutation::Mutation;
@@ -24,9 +25,24 @@ pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
     site.add_mark(volume, &Mark::RELEASED)
 }
 
+/// A fenced volume's mark. A salvage may have taken a former standby back to half a round.
+fn believed_mark(site: &dyn Site, volume: &str) -> Result<Mark> {
+    let mark: Mark = site.mark(volume)?;
+    if mark.holding != Holding::Own || site.unchecked_salvage(volume)?.is_none() || Mutation::SalvageIgnored.is_on() {
+        return Ok(mark);
+    }
+    Ok(Mark {
+        version: (0, 0),
+        holding: Holding::Standby(last_complete(site, volume)?),
+    })
+}
+
 /// The name and time of the snapshots to go back to, if one of the volumes is a standby.
 fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u64)>> {
-    let marks: Vec<Mark> = volumes.iter().map(|volume| site.mark(volume)).collect::<Result<_>>()?;
+    let marks: Vec<Mark> = volumes
+        .iter()
+        .map(|volume| believed_mark(site, volume))
+        .collect::<Result<_>>()?;
     let newest: Option<Mark> = marks
         .into_iter()
         .filter(|mark| mark.holding != Holding::Own)
@@ -44,10 +60,12 @@ fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u6
     Ok(Some((name, unix_s)))
 }
 
+/// Those that are fenced, and the standbys whose fence a salvage has lost.
 fn fenced<'a>(site: &dyn Site, volumes: &'a BTreeSet<String>) -> Result<Vec<&'a String>> {
+    let is_fenced = |volume: &str| Ok(site.is_fenced(volume)? || site.mark(volume)?.holding != Holding::Own);
     volumes
         .iter()
-        .filter_map(|volume| site.is_fenced(volume).map(|is| is.then_some(volume)).transpose())
+        .filter_map(|volume| is_fenced(volume).map(|is: bool| is.then_some(volume)).transpose())
         .collect()
 }
 
@@ -76,11 +94,12 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
             delete_snapshots(site, volume, |name| name.ends_with(PARTIAL))?;
             site.cut(&only, &present)?;
             Rewriter::new(site, volume, token).reset(Some(name), &present)?;
+            let generation: Option<u32> = site.unchecked_salvage(volume)?;
             site.confirm(volume, token)?;
+            generation.map_or(Ok(()), |own| site.note_whole(volume, own))?;
         }
     }
     // Before any complete round is deleted, so that an interrupted release can be repeated.
-
     volumes
         .iter()
         .try_for_each(|volume| site.add_mark(volume, &Mark::RELEASED))?;

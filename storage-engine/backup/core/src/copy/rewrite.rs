@@ -5,10 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::site::{Patch, Site};
-use crate::backup::{Side, Source};
+use crate::backup::{Blocks, Side, Source};
 use crate::error::{Error, Result};
 use crate::fetch::fetch;
-use crate::format::{BLOCK_BYTES, CHUNK_BLOCKS, Digest, Extent, Run};
+use crate::format::{BLOCK_BYTES, CHUNK_BLOCKS, Digest, Extent, Lost, Run};
+use crate::mutation::Mutation;
 use crate::repository::Repository;
 
 /// What is read or written at once.
@@ -27,15 +28,12 @@ pub(super) fn is_unchanged(site: &dyn Site, volume: &str, base: Option<&str>, sn
         .is_none())
 }
 
-fn blocks(run: Run) -> Range<u64> {
-    run.block..run.block + u64::from(run.blocks)
-}
-
 /// Reads a snapshot in batches.
 struct Reader<'a> {
     source: Box<dyn Source + 'a>,
     end: u64,
     runs: Vec<Run>,
+    lost: Lost,
 }
 
 impl<'a> Reader<'a> {
@@ -47,15 +45,16 @@ impl<'a> Reader<'a> {
             source: site.source(volume, None, snapshot)?,
             end: size_bytes / BLOCK_BYTES,
             runs: Vec::new(),
+            lost: Lost::default(),
         })
     }
 
-    /// Visits each range with its content. What lies beyond the snapshot's end is zeros.
+    /// Visits each range with its content. What lies beyond the snapshot's end is zeros, and so are the lost blocks, which it returns.
     fn read(
         mut self,
         ranges: impl Iterator<Item = Result<Range<u64>>>,
         mut visit: impl FnMut(Patch) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<Lost> {
         for range in ranges {
             let Range { mut start, end } = range?;
             while start < end.min(self.end) {
@@ -73,7 +72,7 @@ impl<'a> Reader<'a> {
                 visit((start..end, Bytes::new()))?;
             }
         }
-        self.flush(&mut visit)
+        self.flush(&mut visit).map(|()| self.lost)
     }
 
     fn bytes(&self) -> usize {
@@ -81,10 +80,11 @@ impl<'a> Reader<'a> {
     }
 
     fn flush(&mut self, visit: &mut impl FnMut(Patch) -> Result<()>) -> Result<()> {
-        let mut data: Bytes = self.source.read(Side::New, self.runs.clone()).wait()?;
+        let Blocks { mut data, lost }: Blocks = self.source.read(Side::New, self.runs.clone()).wait()?;
+        self.lost.append(&lost);
         self.runs
             .drain(..)
-            .try_for_each(|run| visit((blocks(run), data.split_to(run.bytes()))))
+            .try_for_each(|run| visit((run.range(), data.split_to(run.bytes()))))
     }
 }
 
@@ -140,12 +140,24 @@ impl<'a> Rewriter<'a> {
         if first.len() < RANGES_MAX {
             self.site.delete_snapshot(self.volume, present)?;
         }
-        let mut ranges = first.into_iter().map(Ok).chain(ranges);
-        match to {
-            Some(to) => Reader::open(self.site, self.volume, to)?.read(ranges, |patch| self.push(patch))?,
-            None => ranges.try_for_each(|range| self.push((range?, Bytes::new())))?,
-        }
+        let ranges = first.into_iter().map(Ok).chain(ranges);
+        let Some(to) = to else {
+            return self.zero(ranges);
+        };
+        let lost: Lost = Reader::open(self.site, self.volume, to)?.read(ranges, |patch| self.push(patch))?;
+        self.flush().and_then(|()| self.mark_lost(&lost))
+    }
+
+    pub(super) fn zero(&mut self, mut ranges: impl Iterator<Item = Result<Range<u64>>>) -> Result<()> {
+        ranges.try_for_each(|range| self.push((range?, Bytes::new())))?;
         self.flush()
+    }
+
+    pub(super) fn mark_lost(&self, lost: &Lost) -> Result<()> {
+        if lost.is_empty() || Mutation::LossNotMarked.is_on() {
+            return Ok(());
+        }
+        self.site.mark_lost(self.volume, self.token, lost)
     }
 
     /// Writes extents over what the snapshot `before` shows, and updates the digest.
@@ -159,7 +171,7 @@ impl<'a> Rewriter<'a> {
         if let Some(before) = before {
             let mut replaced: Digest = Digest::default();
             Reader::open(self.site, self.volume, before)?.read(
-                extents.iter().map(|extent| Ok(blocks(extent.run))),
+                extents.iter().map(|extent| Ok(extent.run.range())),
                 |(blocks, data)| {
                     repository.digest(&mut replaced, blocks.start, &data);
                     Ok(())
@@ -170,10 +182,10 @@ impl<'a> Rewriter<'a> {
         extents
             .iter()
             .filter(|extent| extent.place.is_none())
-            .try_for_each(|extent| self.push((blocks(extent.run), Bytes::new())))?;
+            .try_for_each(|extent| self.push((extent.run.range(), Bytes::new())))?;
         fetch(repository, extents, |run: Run, data: Bytes| {
             repository.digest(digest, run.block, &data);
-            self.push((blocks(run), data))
+            self.push((run.range(), data))
         })?;
         self.flush()
     }

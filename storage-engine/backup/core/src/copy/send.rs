@@ -1,13 +1,16 @@
 //! The primary's rounds. A round is recorded before its snapshots are taken, so the next worker resumes it.
 
 use super::Replicator;
-use super::records::{Member, Record, Role, Round, Shape, Work, name_of, number_of};
+use super::records::{Member, Phase, Record, Role, Round, Shape, Work, name_of, number_of};
 use super::rewrite::is_unchanged;
 use super::site::Snapshot;
 use crate::backup::{Committed, Request};
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Figures, Manifest, Subject};
 use crate::repository::Repository;
+
+/// A volume's backup, what it has cost, and the bytes that it lacks.
+type Uploaded = (BackupId, Figures, u64);
 
 impl Replicator<'_> {
     pub(super) fn save(self, record: &mut Record) -> Result<()> {
@@ -66,6 +69,11 @@ impl Replicator<'_> {
     }
 
     fn upload_all(self, role: &Role, record: &Record, name: &str) -> Result<Round> {
+        // A demotion sends a round without letting clients in.
+        if role.phase == Phase::Demoting {
+            let mut volumes = role.settings.volumes.iter();
+            volumes.try_for_each(|volume| self.require_whole(role, volume))?;
+        }
         self.site.cut(&role.settings.volumes, name)?;
         let mut round: Round = Round {
             number: number_of(name).unwrap_or_default(),
@@ -104,7 +112,7 @@ impl Replicator<'_> {
                 ..Request::default()
             };
             let held: Option<(&Member, &str)> = self.held(record, volume)?;
-            let (id, figures): (BackupId, Figures) = self.upload(held, volume, request)?;
+            let (id, figures, lost_bytes): Uploaded = self.upload(held, volume, request)?;
             round.unix_s = snapshot.unix_s;
             round.changed_bytes += figures.changed_bytes;
             round.stored_bytes += figures.stored_bytes;
@@ -114,6 +122,7 @@ impl Replicator<'_> {
                     backup: id.manifest(),
                     lineage: held.map_or(round.number, |(member, _)| member.lineage),
                     shape,
+                    lost_bytes,
                 },
             );
         }
@@ -132,17 +141,18 @@ impl Replicator<'_> {
     }
 
     /// Builds on the last complete round, whichever cluster has sent it.
-    fn upload(self, held: Option<(&Member, &str)>, volume: &str, mut request: Request) -> Result<(BackupId, Figures)> {
+    fn upload(self, held: Option<(&Member, &str)>, volume: &str, mut request: Request) -> Result<Uploaded> {
         let repository: &Repository = &self.journal.repository;
         if let Some((member, snapshot)) = held
             && let Some(manifest) = if_intact(repository.manifest(&member.id()?))?
         {
             let id: BackupId = member.id()?;
             if id.size_bytes == request.size_bytes
+                && manifest.lost.is_empty()
                 && is_unchanged(self.site, volume, Some(snapshot), &request.name)?
                 && repository.noted(&manifest)?.is_empty()
             {
-                return Ok((id, Figures::default()));
+                return Ok((id, Figures::default(), 0));
             }
             request.base = Some((id, manifest.subject.snapshot));
         }
@@ -153,13 +163,13 @@ impl Replicator<'_> {
         {
             let done: Option<Manifest> = if_intact(repository.manifest(&id))?;
             if let Some(done) = done.filter(|done| done.subject.snapshot == request.subject.snapshot) {
-                return Ok((id, done.figures));
+                return Ok((id, done.figures, done.lost.bytes()));
             }
         }
         let source = self
             .site
             .source(volume, held.map(|(_, snapshot)| snapshot), &request.name)?;
         let Committed { id, manifest, .. } = repository.back_up(&request, &*source, &mut || self.site.new_id())?;
-        Ok((id, manifest.figures))
+        Ok((id, manifest.figures, manifest.lost.bytes()))
     }
 }

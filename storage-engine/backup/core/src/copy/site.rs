@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::records::Shape;
 use crate::backup::Source;
 use crate::error::Result;
-use crate::format::Id;
+use crate::format::{Id, Lost};
 
 /// What a volume is to a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,6 +89,10 @@ pub trait Site: Sync {
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()>;
     /// The one with the highest version.
     fn mark(&self, volume: &str) -> Result<Mark>;
+    /// The volume's generation, if it was salvaged since it was last noted as whole.
+    fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>>;
+    /// Notes that the salvage which began this generation has left no half round.
+    fn note_whole(&self, volume: &str, generation: u32) -> Result<()>;
     /// Creates or expands a standby volume. Refuses a volume of that name that has other data.
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
 
@@ -104,6 +108,8 @@ pub trait Site: Sync {
     fn give_up_lease(&self, volume: &str) -> Result<()>;
     /// Writes durably, as long as this is the latest token.
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()>;
+    /// Makes blocks lost until they are written again, on the same terms.
+    fn mark_lost(&self, volume: &str, token: u64, lost: &Lost) -> Result<()>;
 
     /// Takes a snapshot of each volume at one instant, unless they exist.
     fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()>;

@@ -33,6 +33,11 @@ impl Run {
         usize::from(self.blocks) * BLOCK
     }
 
+    /// Its blocks.
+    pub fn range(self) -> std::ops::Range<u64> {
+        self.block..self.block + u64::from(self.blocks)
+    }
+
     pub(crate) const fn chunk(self) -> u64 {
         self.block / CHUNK_BLOCKS
     }

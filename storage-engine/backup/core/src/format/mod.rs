@@ -2,6 +2,7 @@
 
 mod extent;
 mod keys;
+mod lost;
 mod names;
 mod origin;
 mod records;
@@ -10,6 +11,7 @@ pub(crate) use extent::{BLOCK, Extent, Frame, Hash, Place, is_zero, runs};
 pub use extent::{BLOCK_BYTES, CHUNK_BLOCKS, Run};
 pub(crate) use keys::{Cipher, Header};
 pub use keys::{Digest, RecoveryKey, RepositoryKey};
+pub use lost::Lost;
 pub(crate) use names::ObjectId;
 pub use names::{BackupId, HEADER, Id, check_name};
 pub use origin::Origin;

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::ser::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
 use super::BLOCK_BYTES;
 use super::extent::Extent;
 use super::keys::Digest;
+use super::lost::Lost;
 use super::names::{Id, ObjectId};
 
 /// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
@@ -64,11 +67,16 @@ pub(crate) struct PackUse(pub(crate) ObjectId, pub(crate) u64, pub(crate) u64);
 
 /// A backup. It names all that it needs, and no other manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Manifest {
     /// What it is of.
     pub subject: Subject,
     /// Of the whole content.
+    #[serde(alias = "partial_digest")]
     pub digest: Digest,
+    /// The blocks that it lacks. Whoever restores it must keep them from reading as zeros.
+    #[serde(default, skip_serializing_if = "Lost::is_empty")]
+    pub lost: Lost,
     /// What it cost.
     pub figures: Figures,
     /// Before this nobody can delete it; 0 without a lock.
@@ -85,6 +93,25 @@ pub struct Manifest {
     /// Where the sample of the next backup goes on.
     #[serde(default)]
     pub(crate) next_sample_block: u64,
+}
+
+/// Earlier releases would restore zeros for lost blocks. They need `digest`, so a manifest that lists any has that under another name.
+impl Serialize for Manifest {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.lost.is_empty() {
+            return Self::serialize(self, serializer);
+        }
+        let mut record: Value = Self::serialize(self, serde_json::value::Serializer).map_err(S::Error::custom)?;
+        let digest: Option<Value> = record.as_object_mut().and_then(|fields| fields.remove("digest"));
+        record["partial_digest"] = digest.into();
+        record.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Manifest {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer)
+    }
 }
 
 impl Manifest {
@@ -210,7 +237,7 @@ impl Generation {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Footer {
     pub(crate) snapshot: String,
-    /// The session of the backup that it builds on.
+    /// The session of the backup that it builds on. From a lost block on it is its own, so that no other attempt goes on behind it.
     pub(crate) base: Option<Id>,
     pub(crate) chunks: std::ops::Range<u64>,
     /// These two from the volume's beginning to the end of the chunks.

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use super::sites::{Clusters, Content, Disk, Model, content, roles};
+use super::volume::LOST;
 use super::world::World;
 use crate::copy::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, Site as _, release};
 use crate::mutation::{Mutation, SEEDED};
@@ -104,10 +105,10 @@ impl Run {
             .filter(|(key, disk)| key.0 == site && disk.token.is_none() && disk.since > 0)
         {
             let first: usize = self.pick(200);
-            disk.head.write(
-                first..first + blocks,
-                (self.pick(5) * self.pick(1000)).try_into().unwrap(),
-            );
+            let value: u16 = (self.pick(5) * self.pick(1000)).try_into().unwrap();
+            // Some blocks are lost before any round has read them.
+            disk.head
+                .write(first..first + blocks, if value % 8 == 1 { LOST } else { value });
             (disk.seen, disk.is_dirty) = (content(&disk.head), true);
         }
     }
@@ -259,7 +260,8 @@ fn whatever_is_killed_no_history_is_mixed_or_dropped() {
 #[test]
 fn seeded_mistakes_are_caught() {
     use Mutation::{
-        CommonRoundDeleted, DivergenceDropped, LastRoundUnfenced, LeaseNotAwaited, OldEpochFollowed, PromotedMidRound,
+        CommonRoundDeleted, DivergenceDropped, LastRoundUnfenced, LeaseNotAwaited, LossNotMarked, OldEpochFollowed,
+        PromotedMidRound,
     };
     for mutation in [
         OldEpochFollowed,
@@ -268,6 +270,7 @@ fn seeded_mistakes_are_caught() {
         LastRoundUnfenced,
         DivergenceDropped,
         LeaseNotAwaited,
+        LossNotMarked,
     ] {
         let caught: Option<(u64, String)> = (1..=200).find_map(|seed| Some((seed, simulate(seed, Some(mutation)).0?)));
         eprintln!("{mutation:?}: {caught:?}");

@@ -6,13 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::Bytes;
-
-use super::volume::{Pair, Volume};
+use super::volume::{LOST, Pair, Volume};
 use super::world::World;
-use crate::backup::{Changes, Side, Source};
+use crate::backup::{Blocks, Changes, Side, Source};
 use crate::copy::{DIVERGED_PREFIX, Mark, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
-use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Run};
+use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Lost, Run};
 use crate::store::Span;
 use crate::{Error, Pending, Result};
 
@@ -32,7 +30,7 @@ pub(super) fn content(volume: &Volume) -> Content {
         .collect()
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Disk {
     pub(super) head: Volume,
     pub(super) token: Option<u64>,
@@ -47,8 +45,19 @@ pub(super) struct Disk {
     pub(super) is_dismissed: bool,
     pub(super) is_encrypted: bool,
     pub(super) mark: Mark,
+    /// How often it was salvaged, and the last generation that was noted as whole.
+    pub(super) generation: u32,
+    pub(super) whole_in: u32,
     /// When the engines fence it.
     pub(super) lease_end_s: Option<u64>,
+}
+
+impl Disk {
+    /// Takes the volume's log back to that of a replica that has stopped earlier. The catalogue stays.
+    pub(super) fn salvage(&mut self, survivor: &Self) {
+        (self.head, self.token, self.snapshots) = (survivor.head.clone(), survivor.token, survivor.snapshots.clone());
+        self.generation += 1;
+    }
 }
 
 #[derive(Default)]
@@ -177,6 +186,18 @@ impl Site for Model<'_> {
         self.with(volume, |disk, _| Ok(disk.mark.clone()))
     }
 
+    fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
+        let disk: &Disk = &self.clusters.lock().unwrap().disks[&(self.site, volume.to_owned())];
+        Ok(Some(disk.generation).filter(|own| *own != disk.whole_in))
+    }
+
+    fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
+        self.with(volume, |disk, _| {
+            disk.whole_in = generation;
+            Ok(())
+        })
+    }
+
     fn shape(&self, volume: &str) -> Result<Shape> {
         Ok(Shape {
             encrypted: self.clusters.lock().unwrap().disks[&(self.site, volume.to_owned())].is_encrypted,
@@ -299,6 +320,12 @@ impl Site for Model<'_> {
         })
     }
 
+    fn mark_lost(&self, volume: &str, token: u64, lost: &Lost) -> Result<()> {
+        let blocks = lost.ranges().into_iter().flatten();
+        let patch = |block: u64| (block..block + 1, LOST.to_le_bytes().to_vec().into());
+        self.write(volume, token, &Vec::from_iter(blocks.map(patch)))
+    }
+
     fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()> {
         let Clusters {
             disks, cuts, counter, ..
@@ -357,7 +384,7 @@ impl Source for Opened {
         Box::new(Vec::from_iter(Pair(&self.0, self.1.as_ref()).changes(is_since_base, first)).into_iter())
     }
 
-    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes> {
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Blocks> {
         Pair(&self.0, self.1.as_ref()).read(side, runs)
     }
 

@@ -4,10 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::backup::{Change, Changes, Request, Side, Source};
+use crate::backup::{Blocks, Change, Changes, Request, Side, Source};
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Manifest, Run, Subject};
 use crate::restore::{Checkpoint, Sink};
 use crate::{Error, Hold, Index, Pending, Repository, Result};
+
+/// The value of a block that cannot be read.
+pub(super) const LOST: u16 = u16::MAX - 1;
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Volume {
@@ -83,13 +86,23 @@ impl Source for Pair<'_> {
         }))
     }
 
-    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes> {
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Blocks> {
         let volume = || if side == Side::New { self.0 } else { &self.1.unwrap().1 };
-        let blocks = runs
+        let values = runs
             .iter()
-            .flat_map(|run| &volume().values[index(run.block)..][..run.blocks.into()]);
-        let data: Vec<u8> = blocks.copied().map(content).collect::<Vec<Vec<u8>>>().concat();
-        Pending::new(|| Ok(data.into()))
+            .flat_map(|run| run.range())
+            .map(|block| (block, volume().values[index(block)]));
+        let data = values
+            .clone()
+            .map(|(_, value)| content(if value == LOST { 0 } else { value }));
+        let read: Blocks = Blocks {
+            data: Vec::from_iter(data).concat().into(),
+            lost: values
+                .filter(|(_, value)| *value == LOST)
+                .map(|(block, _)| block)
+                .collect(),
+        };
+        Pending::new(|| Ok(read))
     }
 
     fn confirm(&self, _: bool) -> Result<()> {
@@ -131,12 +144,18 @@ impl Sink for Restored {
     }
 }
 
+fn mark_lost(values: &mut [u16], manifest: &Manifest) {
+    let blocks = manifest.lost.ranges().into_iter().flatten();
+    blocks.for_each(|block| values[index(block)] = LOST);
+}
+
 pub(super) fn restore(repository: &Repository, id: &BackupId) -> Result<Vec<u16>> {
     let manifest: Manifest = repository.manifest(id)?;
     let mut sink = Restored {
         values: vec![0; index(id.size_bytes / BLOCK_BYTES)],
         checkpoint: Checkpoint::default(),
     };
+    mark_lost(&mut sink.values, &manifest);
     loop {
         match repository.restore(id, &manifest, sink.checkpoint, &mut sink) {
             Err(Error::Failed(crash)) if crash.is_empty() => {}
@@ -153,6 +172,7 @@ pub(super) fn read_by_chunks(repository: &Repository, hold: &Hold) -> Result<Vec
         hold.backup.size_bytes / BLOCK_BYTES,
     );
     let mut values: Vec<u16> = vec![u16::MAX; index(blocks.next_multiple_of(64))];
+    mark_lost(&mut values, &manifest);
     for chunk in (0..blocks.div_ceil(64)).rev() {
         for (run, data) in known.read(repository, &manifest, &[chunk])? {
             for (at, value) in values[index(run.block)..][..run.blocks.into()].iter_mut().enumerate() {

@@ -8,6 +8,8 @@ use cairn_backup_core::copy::{Holding, Mark};
 
 /// Names the copy that a volume has left. It outweighs [`COPY`], which a paused worker may still set.
 pub(super) const LEFT: &str = "cairn.storage/copy-left";
+/// The generation of a salvaged volume, once it is known to hold no half round.
+pub(super) const WHOLE_IN: &str = "cairn.storage/copy-whole-in";
 const PREFIX: &str = "cairn.storage/copy.";
 const OWN: &str = "own";
 const NO_ROUND: &str = "no-round";

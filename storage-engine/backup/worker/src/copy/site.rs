@@ -10,12 +10,12 @@ use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
-use cairn_backup_core::format::Id;
+use cairn_backup_core::format::{Id, Lost};
 use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
 use tonic::{Code, Status};
 
-use super::marks::{self, LEFT, Labels};
+use super::marks::{self, LEFT, Labels, WHOLE_IN};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
@@ -184,6 +184,16 @@ impl Site for ClusterSite {
     fn mark(&self, volume: &str) -> Result<Mark> {
         let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
         Ok(copy.and_then(|copy| marks::newest(&labels, &copy)).unwrap_or_default())
+    }
+
+    fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
+        let found: api::Volume = self.cluster.volume(volume)?;
+        let noted: u32 = found.labels.get(WHOLE_IN).and_then(|own| own.parse().ok()).unwrap_or(0);
+        Ok(Some(found.generation).filter(|own| *own != noted))
+    }
+
+    fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
+        self.cluster.label(volume, [(WHOLE_IN, generation.to_string())])
     }
 
     fn shape(&self, volume: &str) -> Result<Shape> {
@@ -395,6 +405,10 @@ impl Site for ClusterSite {
         })?;
         *kept = Some(writer);
         Ok(())
+    }
+
+    fn mark_lost(&self, volume: &str, token: u64, lost: &Lost) -> Result<()> {
+        self.cluster.mark_lost(&self.cluster.volume(volume)?, Some(token), lost)
     }
 
     fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()> {

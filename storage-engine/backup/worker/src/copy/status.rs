@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_backup_core::Result;
-use cairn_backup_core::copy::{DIVERGED_PREFIX, Phase, Replicator, Role, Round, Settings, VolumeState};
+use cairn_backup_core::copy::{DIVERGED_PREFIX, Holding, Phase, Replicator, Role, Round, Settings, Site, VolumeState};
 use serde::Serialize;
 
 /// The metric for [`Status::standby_unix_s`], and its help text.
@@ -34,6 +34,8 @@ pub struct Status {
     pub changed_bytes: u64,
     /// What it has added to the repository.
     pub stored_bytes: u64,
+    /// By volume, the bytes that the round lacks, because the primary has lost them.
+    pub lost_bytes: BTreeMap<String, u64>,
     /// The instant of the standby's last complete round.
     pub standby_unix_s: Option<u64>,
     /// This cluster's snapshots with writes that a forced promotion has left behind.
@@ -45,6 +47,17 @@ pub struct Status {
     /// This cluster's last complete round.
     #[serde(skip)]
     pub round: Option<Round>,
+}
+
+/// Whether a salvage has taken the round that a standby volume is on record to have.
+fn lacks_marked_round(site: &dyn Site, volume: &str) -> Result<bool> {
+    if site.state(volume)? == VolumeState::Outside || site.unchecked_salvage(volume)?.is_none() {
+        return Ok(false);
+    }
+    let Holding::Standby(Some(name)) = site.mark(volume)?.holding else {
+        return Ok(false);
+    };
+    Ok(!site.snapshots(volume)?.contains_key(&name))
 }
 
 impl Status {
@@ -62,7 +75,9 @@ impl Status {
             }
         };
         let [mut diverged, mut fenced, mut missing]: [Vec<String>; 3] = Default::default();
+        let mut has_lost_round: bool = false;
         for volume in &role.settings.volumes {
+            has_lost_round |= lacks_marked_round(site, volume)?;
             match site.state(volume)? {
                 VolumeState::Outside => missing.push(volume.clone()),
                 VolumeState::Fenced => fenced.push(volume.clone()),
@@ -83,9 +98,13 @@ impl Status {
             sent_unix_s: sent.map(|round| round.unix_s),
             changed_bytes: sent.map_or(0, |round| round.changed_bytes),
             stored_bytes: sent.map_or(0, |round| round.stored_bytes),
+            lost_bytes: (sent.into_iter().flat_map(|round| &round.members))
+                .filter(|(_, member)| member.lost_bytes > 0)
+                .map(|(volume, member)| (volume.clone(), member.lost_bytes))
+                .collect(),
             standby_unix_s: rounds
                 .iter()
-                .filter(|(other, _)| is_standby(other))
+                .filter(|(other, _)| is_standby(other) && !has_lost_round)
                 .map(|(_, round)| round.unix_s)
                 .max(),
             round: rounds.remove(site.id()),

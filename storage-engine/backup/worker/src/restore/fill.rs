@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 
 use super::link::Link;
 use super::{is_whole, origin_of, release};
-use crate::cluster::{Cluster, Progress};
+use crate::cluster::{Cluster, Progress, if_found};
 
 /// The label.
 const PROGRESS: &str = "cairn.storage/restoring";
@@ -30,6 +30,8 @@ const BATCH_BYTES: usize = 4 << 20;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Between two looks at what another worker does.
 const STANDBY_PAUSE: Duration = Duration::from_secs(1);
+/// How long the other replicas are waited for, once the first is whole.
+const REPLICAS_TIME_MAX: Duration = Duration::from_secs(15);
 /// After damage, copying rests for so long, and twice as long each time.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(3600);
@@ -102,7 +104,7 @@ impl Cluster {
         };
         let filled: Result<()> = job.run(progress);
         // A link says that a volume is gone only if it is for good.
-        if filled.is_ok()
+        if (filled.is_ok() && job.is_needless())
             || (matches!(filled, Err(Error::NotFound(_)))
                 && matches!(
                     Link::new(self, volume, volume.generation, false).wait(),
@@ -151,6 +153,21 @@ impl Job<'_> {
             )));
         }
         Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.hold.id).unwrap_or_default())))
+    }
+
+    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its hold then stays until it expires.
+    fn is_needless(&self) -> bool {
+        let is_needed = |now: api::Volume| {
+            now.volume_id == self.volume.volume_id && now.origin.is_some_and(|origin| origin.still_needed)
+        };
+        let begun: Instant = Instant::now();
+        loop {
+            match if_found(self.cluster.volume(&self.volume.name)).map(|now| now.is_some_and(is_needed)) {
+                Ok(false) => return true,
+                Ok(true) if begun.elapsed() < REPLICAS_TIME_MAX => thread::sleep(PAUSE),
+                _ => return false,
+            }
+        }
     }
 
     fn note(&self, label: String) -> Result<()> {
@@ -233,6 +250,8 @@ impl Job<'_> {
                 .map(drop)
             }
             read => {
+                self.cluster
+                    .mark_lost(self.volume, None, &self.manifest.lost.within(chunks))?;
                 link.supply(read?);
                 link.wait().map(drop)
             }
@@ -262,6 +281,8 @@ impl Job<'_> {
         let Some((generation, from)) = self.checkpoint()? else {
             return Ok(());
         };
+        // After the generation was read: if a salvage undoes this, the link completes nothing.
+        self.cluster.mark_lost(self.volume, None, &self.manifest.lost)?;
         let link = Link::new(self.cluster, self.volume, generation, false);
         let mut writer = Writer {
             job: self,

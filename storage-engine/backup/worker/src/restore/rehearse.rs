@@ -1,8 +1,8 @@
 //! Verifies a backup by restoring it into a scratch volume.
 
 use cairn_api::control as api;
-use cairn_backup_core::backup::{Side, Source as _};
-use cairn_backup_core::format::{BackupId, Digest, Id, Manifest, Run};
+use cairn_backup_core::backup::{Blocks, Side, Source as _};
+use cairn_backup_core::format::{BackupId, Digest, Id, Lost, Manifest, Run};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 
 use crate::cluster::{Cluster, Progress, if_found};
@@ -48,11 +48,12 @@ impl Cluster {
             };
             self.create_from(repository, &hold, id.to_string(), wanted)
         })?;
-        let found: Result<Digest> = self
+        let found: Result<(Digest, Lost)> = self
             .fill(repository, &volume, progress)
             .and_then(|()| self.digest(repository, &name, bytes_per_s));
         let deleted = self.discard(&name);
-        if found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))? != manifest.digest {
+        let found: (Digest, Lost) = found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))?;
+        if found != (manifest.digest, manifest.lost) {
             return Err(Error::Failed(format!(
                 "backup {id} was read completely, but the volume that it was restored to has different content"
             )));
@@ -75,24 +76,25 @@ impl Cluster {
         .map(|_| ())
     }
 
-    fn digest(&self, repository: &Repository, volume: &str, bytes_per_s: Option<u64>) -> Result<Digest> {
+    fn digest(&self, repository: &Repository, volume: &str, bytes_per_s: Option<u64>) -> Result<(Digest, Lost)> {
         let snapshot: api::Snapshot = self
             .cut(&[volume.to_owned()], "restored", api::Freeze::Never)?
             .remove(0);
         self.digest_of(repository, &snapshot, bytes_per_s)
     }
 
-    /// Reads all of a snapshot.
+    /// Reads all of a snapshot. Returns its digest and its lost blocks.
     pub(crate) fn digest_of(
         &self,
         repository: &Repository,
         snapshot: &api::Snapshot,
         bytes_per_s: Option<u64>,
-    ) -> Result<Digest> {
+    ) -> Result<(Digest, Lost)> {
         let (source, mut digest) = (
             Snapshots::new(self, snapshot, None, &|_, _, _| {}, bytes_per_s),
             Digest::default(),
         );
+        let mut lost: Lost = Lost::default();
         for change in source.changes(false, 0) {
             let blocks: std::ops::Range<u64> = change?.blocks;
             for block in blocks.clone().step_by(64) {
@@ -100,9 +102,11 @@ impl Cluster {
                     block,
                     blocks: (blocks.end - block).min(64) as u8,
                 };
-                repository.digest(&mut digest, block, &source.read(Side::New, vec![run]).wait()?);
+                let read: Blocks = source.read(Side::New, vec![run]).wait()?;
+                repository.digest(&mut digest, block, &read.data);
+                lost.append(&read.lost);
             }
         }
-        Ok(digest)
+        Ok((digest, lost))
     }
 }

@@ -1,0 +1,108 @@
+//! A standby's replica stops at any request of a round, and the volume is later salvaged from it.
+
+use super::copies::{Run, promote, volumes};
+use super::sites::{Content, Disk};
+use crate::Result;
+use crate::copy::release;
+use crate::mutation::{Mutation, SEEDED};
+
+fn with_data<T>(run: &Run, work: impl FnOnce(&mut Disk) -> T) -> T {
+    work(
+        run.clusters
+            .lock()
+            .unwrap()
+            .disks
+            .get_mut(&("west", "data".to_owned()))
+            .unwrap(),
+    )
+}
+
+fn fail_over(run: &Run) {
+    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+}
+
+fn set_free(run: &Run) {
+    drop(release(&run.model("west", 0), &["data".to_owned()].into()));
+}
+
+fn step(run: &Run) {
+    drop(run.at("west", 0, |copy| copy.step(true)));
+}
+
+/// The primary's last round, and the other cluster's promotion to it.
+fn fail_back(run: &Run) {
+    run.at("west", 0, |copy| copy.demote(true)).unwrap();
+    step(run);
+    step_east(run);
+}
+
+fn step_east(run: &Run) {
+    drop(run.at("east", 0, |copy| copy.step(true)));
+}
+
+/// For each request, whether the volume is open afterwards. `None` if anybody can get at half a round.
+fn outcomes(before: fn(&Run), after: fn(&Run)) -> Option<Vec<bool>> {
+    let mut opened: Vec<bool> = Vec::new();
+    for life in 1.. {
+        let run: Run = Run::new(2);
+        run.sync();
+        run.write("east", 100);
+        let rounds: [Content; 2] = ["east", "west"].map(|site| run.contents(site)[0].clone());
+        step_east(&run);
+        run.world.state().lives.insert(0, life);
+        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
+        run.world.state().lives.clear();
+        let survivor: Disk = with_data(&run, |disk| disk.clone());
+        step(&run);
+        before(&run);
+        with_data(&run, |disk| disk.salvage(&survivor));
+        after(&run);
+        let is_open: bool = with_data(&run, |disk| disk.token.is_none());
+        let is_whole = |site: &'static str| rounds.contains(&run.contents(site)[0]);
+        (is_whole("east") && (!is_open || is_whole("west"))).then_some(())?;
+        opened.push(is_open);
+        if followed.is_ok() {
+            break;
+        }
+    }
+    Some(opened)
+}
+
+#[test]
+fn a_promoted_volume_is_opened_again_only_if_it_has_seen_its_promotion() {
+    assert!(outcomes(fail_over, step).is_some_and(|opened| !opened.contains(&true)));
+    assert!(outcomes(fail_over, fail_back).is_some());
+
+    let run: Run = Run::new(2);
+    run.sync();
+    fail_over(&run);
+    // Its lease has expired.
+    with_data(&run, |disk| (disk.token, disk.generation) = (Some(1), 1));
+    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    assert_eq!(with_data(&run, |disk| disk.token), None);
+}
+
+#[test]
+fn a_release_after_a_salvage_gives_a_whole_round() {
+    for before in [fail_over, set_free] {
+        assert!(outcomes(before, set_free).is_some_and(|opened| !opened.contains(&false)));
+    }
+}
+
+#[test]
+fn a_salvage_that_nobody_heeds_is_caught() {
+    SEEDED.set(Some(Mutation::SalvageIgnored));
+    for after in [step, fail_back, set_free] {
+        assert_eq!(outcomes(fail_over, after), None);
+    }
+}
+
+#[test]
+fn a_standby_that_has_lost_its_fence_is_not_released_and_gets_its_round_again() {
+    let run: Run = Run::new(2);
+    run.sync();
+    with_data(&run, |disk| disk.salvage(&Disk::default()));
+    release(&run.model("west", 0), &volumes()).unwrap_err();
+    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    assert!(run.contents("west") == run.contents("east") && with_data(&run, |disk| disk.token.is_some()));
+}

@@ -1,0 +1,124 @@
+//! Backups, restores and copies carry lost blocks, and say so.
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::command::Ran;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, rot, wait};
+use serde_json::{Value, json};
+
+use crate::sites::{PATIENCE, with_sites};
+use crate::user::{add_vault, alone, await_volume, backup, cairn, json, refused, typed, write};
+
+fn options() -> ClusterOptions {
+    ClusterOptions {
+        disk_bytes: 128 << 20,
+        ..alone()
+    }
+}
+
+/// Writes each of these blocks with the content that is marked by its number.
+fn write_marked(cluster: &Cluster, volume: &str, blocks: &[u64]) -> Result<()> {
+    let mut blocks = blocks.iter();
+    blocks.try_for_each(|block| write(cluster, 0, volume, *block, &rot::marked(*block)))
+}
+
+fn corrupt(cluster: &Cluster, block: u64) -> Result<()> {
+    rot::corrupt(&cluster.engines[0].config.disks[0], &rot::marked(block))
+}
+
+/// Of these blocks, exactly the `lost` ones fail and are listed.
+fn lacks(cluster: &Cluster, volume: &str, blocks: &[u64], lost: &[u64]) -> Result<()> {
+    await_volume(cluster, volume, |own| {
+        own["lost"]["volume_bytes"].as_u64().unwrap_or(0) == lost.len() as u64 * 4096
+    })?;
+    let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), volume)?;
+    for block in blocks {
+        let expected: Option<Vec<u8>> = (!lost.contains(block)).then(|| rot::marked(*block));
+        ensure!(
+            client.read(block * 4096, 4096).ok() == expected,
+            "block {block} of {volume}"
+        );
+    }
+    client.disconnect()
+}
+
+#[test]
+fn a_backup_lacks_only_what_no_earlier_one_has_and_every_restore_says_so() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write_marked(cluster, "v", &[3])?;
+        json(cluster, "create v --to vault --name monday")?;
+        write_marked(cluster, "v", &[4, 5, 200])?;
+        [3, 4].into_iter().try_for_each(|block| corrupt(cluster, block))?;
+
+        let made: Ran = backup(cluster, "create v --to vault --name tuesday").run()?;
+        let ranges: Value = json!([{"offset_bytes": 4 * 4096, "length_bytes": 4096}]);
+        ensure!(
+            made.code == Some(1) && made.json()?["backups"][0]["lost"] == ranges,
+            "{}",
+            made.text()
+        );
+        ensure!(json(cluster, "list vault")?["backups"][1]["lost_bytes"] == 4096);
+        refused(cairn(cluster, "volume sleep v --to vault"), 1, &["lost blocks"])?;
+        for words in [
+            "restore vault/v whole --replicas 1",
+            "restore vault/v lazy --replicas 1 --no-wait",
+            "restore vault/v lazy",
+            "verify vault/v --restore",
+        ] {
+            refused(backup(cluster, words), 1, &["v@tuesday is incomplete: it lacks 4 KiB"])?;
+        }
+        for volume in ["whole", "lazy"] {
+            lacks(cluster, volume, &[3, 4, 5, 200], &[4])?;
+        }
+
+        write_marked(cluster, "v", &[3, 4])?;
+        json(cluster, "create v --to vault --name wednesday")?;
+        json(cluster, "restore vault/v mended --replicas 1")?;
+        lacks(cluster, "mended", &[3, 4, 5, 200], &[])
+    })
+}
+
+#[test]
+fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write_marked(cluster, "v", &[3])?;
+        json(cluster, "create v --to vault")?;
+        typed(cluster, "snapshot create v --name s")?;
+        cairn(cluster, "volume delete v --keep-snapshots --force").ok()?;
+        corrupt(cluster, 3)?;
+        let read = || Client::connect(&cluster.engines[0].nbd_unix(), "v@s")?.read(3 * 4096, 4096);
+        ensure!(read().is_err());
+        wait::until("the status tells of the loss", PATIENCE, || {
+            let status: String = cluster.run(&["status"])?.stdout;
+            ensure!(status.contains("deleted volume v has lost blocks"), "{status}");
+            Ok(())
+        })?;
+        ensure!(typed(cluster, "volume repair v --from vault/v")?["repaired_bytes"] == 4096);
+        ensure!(read()? == rot::marked(3));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_goes_on_past_a_lost_block_and_its_standby_has_lost_the_same() -> Result<()> {
+    with_sites(&options(), |[east, west], _| {
+        write_marked(east.cluster, "data", &[3, 4])?;
+        east.round().and_then(|_| west.round())?;
+        write_marked(east.cluster, "data", &[5, 6, 7])?;
+        [3, 5, 6]
+            .into_iter()
+            .try_for_each(|block| corrupt(east.cluster, block))?;
+        for site in [&east, &west] {
+            refused(site.copy("run s3/shop --once"), 1, &["lacks 8 KiB", "'data'"])?;
+        }
+        write_marked(east.cluster, "data", &[6])?;
+        east.ok("demote s3/shop --force")?;
+        ensure!(west.ok("promote s3/shop")?["lost_bytes"] == json!({"data": 4096}));
+        lacks(west.cluster, "data", &[3, 4, 5, 6, 7], &[5])
+    })
+}
