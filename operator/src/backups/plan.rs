@@ -139,7 +139,11 @@ impl Plan {
         }
         let mut expired: Vec<&BackupId> = Vec::new();
         for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
-            let names: BTreeSet<String> = &self.beyond_keep(backups, true) & &self.beyond_keep(backups, false);
+            let mut unneeded: BTreeSet<String> = self.beyond_keep(backups, false);
+            // That a backup lacks blocks is certain, and it may be so every night for months.
+            let incomplete = backups.iter().filter(|backup| backup.lost_bytes > 0);
+            unneeded.extend(incomplete.map(|backup| backup.id.name.clone()));
+            let names: BTreeSet<String> = &self.beyond_keep(backups, true) & &unneeded;
             let spared: [Option<&BackupId>; 2] =
                 [false, true].map(|verified| self.newest(all, &backups[0].id.volume, verified));
             expired.extend(
