@@ -71,7 +71,7 @@ use super::apply::ApplyOutcome;
 use crate::disk::{Origin, Shared};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
-use crate::membership::{Effect, Membership};
+use crate::membership::{Effect, Membership, first_revision};
 use crate::time::Timestamp;
 
 /// Replicas that are not known as members yet and whose addresses are kept.
@@ -287,7 +287,9 @@ impl Group {
         }
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
-        if !self.is_close(replica) {
+        // However short the log is, it may have an entry that this replica is not sent: one with placeholders, if its release is older.
+        let changed_at: u64 = self.membership.revision.get() - first_revision(self.membership.generation()).get();
+        if !self.is_close(replica) || matched < changed_at {
             return Err(format!(
                 "replica {replica} has not caught up: it holds entries up to {matched} of {last}; ask again"
             ));

@@ -8,10 +8,13 @@ use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{
-    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, ScrubRequest, ScrubStatus,
+    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, Member, MemberChange, ScrubRequest,
+    ScrubStatus,
 };
 use cairn_core::map::Slot;
 use cairn_sim::cluster::{Cluster, SECOND, Setup};
+
+use crate::members::newcomer;
 
 const VOLUME: GroupId = GroupId(2);
 
@@ -251,4 +254,74 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
     node.disk.rot(offset);
     assert_eq!(scrub(&mut cluster, leader).repaired, 1);
     assert_eq!(cluster.nodes[leader].disk.read(offset, BLOCK_SIZE).unwrap(), data);
+}
+
+/// Each victim costs the space of its other blocks, and frees nothing until its last block has moved.
+#[test]
+fn a_bad_block_in_every_segment_does_not_stop_collection() {
+    const BLOCKS: u64 = 15_000;
+    const STRIDE: u64 = 250;
+    for (nodes, is_readable) in [(1, true), (1, false), (3, true), (3, false)] {
+        let mut cluster: Cluster = Cluster::new(Setup {
+            nodes,
+            disk_bytes: 96 << 20,
+            segment_bytes: 2 << 20,
+            ..Setup::new(1)
+        });
+        let spec: GroupSpec = cluster.spec(VOLUME, BLOCKS, nodes);
+        cluster.create(&spec);
+        let device: DeviceId = cluster.open(0, &spec);
+        let strides = || (0..BLOCKS).step_by(STRIDE as usize);
+        strides().for_each(|first| write(&mut cluster, device, first..first + STRIDE));
+        for first in strides() {
+            let place: u64 = place(&cluster, first);
+            match is_readable {
+                true => cluster.nodes[0].disk.flip(place),
+                false => cluster.nodes[0].disk.spoil(place),
+            }
+        }
+        // A third of every segment at a time, so that each victim has much to move.
+        let began: u64 = cluster.now;
+        for (part, first) in (0..12).flat_map(|part| strides().map(move |first| (part % 3, first))) {
+            let (offset, data): (u64, Bytes) = ((first + 1 + part * 83) * BLOCK_BYTES, vec![6; 83 << 12].into());
+            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(45));
+            assert_eq!(
+                reply,
+                Some(Ok(BlockReply::Done)),
+                "{nodes} {is_readable}: {}",
+                cluster.describe_space()
+            );
+        }
+        assert!(cluster.now - began < 120 * SECOND, "each segment is waited for");
+        let failing: usize = strides()
+            .filter(|lba| !self::is_readable(&mut cluster, device, *lba))
+            .count();
+        assert_eq!(failing, if nodes == 1 { strides().count() } else { 0 });
+    }
+}
+
+#[test]
+fn a_learner_that_waits_at_a_placeholder_is_not_promoted() {
+    let mut cluster: Cluster = Cluster::new(Setup {
+        ignores_grants: true,
+        ..Setup::new(1)
+    });
+    let spec: GroupSpec = cluster.spec(VOLUME, 64, 1);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    write(&mut cluster, device, 0..8);
+    rot(&mut cluster, 0..1, 3);
+    let learner: Member = newcomer(2, 1);
+    cluster.make_replica(1, &spec, learner.replica).unwrap();
+    let change = |change: MemberChange| Command::ChangeMembers { group: VOLUME, change };
+    cluster.command(0, change(MemberChange::AddLearner(learner))).unwrap();
+    for _ in 0..100 {
+        cluster.run(Duration::from_millis(300));
+        assert!(
+            cluster
+                .command(0, change(MemberChange::Promote(learner.replica)))
+                .is_err()
+        );
+    }
+    write(&mut cluster, device, 8..16);
 }

@@ -181,9 +181,16 @@ fn a_corrupt_uncommitted_block_costs_only_that_block() {
         reply.is_err() || read_bytes(reply)[..] != [2; 4096]
     };
     let failed: Vec<u64> = (0..4 * LENGTH / 4096).filter(&mut fails).collect();
-    for node in cluster.quiesce(&behind) {
+    let nodes: Vec<usize> = cluster.quiesce(&behind);
+    // A list shows what its last checkpoint has.
+    cluster.run(Duration::from_secs(3));
+    for node in nodes {
         let lost: LostBlocks = cluster.status(node, BEHIND).lost;
-        assert_eq!(Vec::from_iter(lost.ranges.iter().map(|range| range.lba.0)), failed);
+        assert_eq!(
+            Vec::from_iter(lost.ranges.iter().map(|range| range.lba.0)),
+            failed,
+            "node {node}"
+        );
         assert_eq!(lost.blocks(), 1);
     }
 }

@@ -19,7 +19,7 @@
 //!
 //! # Moving a block
 //! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
-//!    If the repair finds it lost, its placeholder is moved the next time (RFC 0017).
+//!    If the repair finds it lost, its placeholder is moved the next time (RFC 0017, [`unfinished`]).
 //! 2. It is written durably to the cold head.
 //! 3. If the map still has the old location, a *moved* record is appended to the log, and the map gets the new location.
 //!
@@ -54,6 +54,7 @@
 mod headroom;
 mod leaves;
 mod order;
+mod unfinished;
 mod victim;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -78,6 +79,7 @@ use crate::map::DiskRun;
 use crate::time::Timestamp;
 use headroom::Headroom;
 use leaves::{Groups, is_awaited, load_for};
+use unfinished::{Choice, Obstacle, Unfinished};
 use victim::Victim;
 
 /// Blocks that the names of a full batch take.
@@ -87,10 +89,6 @@ const BATCH_BLOCKS_MIN: u64 = 8;
 /// The pause after a search that found no victim, for each so many segments that it went through.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 const LOOK_SEGMENTS: u32 = 4096;
-/// A segment that could not be emptied because of damage is left alone for so long.
-const LEAVE_ALONE: Duration = Duration::from_secs(10);
-/// The same if blocks are counted that no map has. Hundreds of such segments would otherwise be the best victims again and again.
-const LEAVE_LEAKED_ALONE: Duration = Duration::from_secs(3600);
 /// A victim with less garbage than this part, as a divisor, is not worth the writing: of 64 MiB, 4 would be gained.
 const GAIN_PART: u64 = 16;
 /// The same while a write waits: index segments take up to a third of the sixteenth that the capacity leaves for garbage.
@@ -125,20 +123,19 @@ pub(crate) struct Collector {
     next: Timestamp,
     /// No victim was found: not before then is there another look.
     look_again: Timestamp,
-    /// Segments that damage keeps from being emptied, until then.
-    left_alone: BTreeMap<u32, Timestamp>,
+    unfinished: Unfinished,
     serial: u64,
 }
 
 impl Collector {
-    pub(crate) const fn new(now: Timestamp) -> Self {
+    pub(crate) fn new(now: Timestamp) -> Self {
         Self {
             head: Head::new(HeadKind::Cold),
             victim: None,
             step: CollectionStep::Ready,
             next: now,
             look_again: now,
-            left_alone: BTreeMap::new(),
+            unfinished: Unfinished::default(),
             serial: 0,
         }
     }
@@ -278,25 +275,39 @@ impl Collector {
             return;
         }
         update_bitmap(shared);
-        self.left_alone.retain(|_, until| *until > now);
         let segments = &shared.segments;
+        let victim = |segment: u32| Victim::segment(segment, segments.role(segment), segments.blocks_of(segment));
         let blocks: u64 = shared.config.geometry.segment_blocks();
         let gain_part: u64 = if shared.is_first_waiter_blocked() {
             GAIN_PART_BLOCKED
         } else {
             GAIN_PART
         };
-        let is_excluded = |segment: u32| self.head.segment() == Some(segment) || self.left_alone.contains_key(&segment);
-        let Some(segment) = segments.best_victim(blocks - blocks / gain_part, shared.log.next_sequence(), is_excluded)
-        else {
-            self.look_again = shared.now.after(LOOK_AGAIN * segments.count().div_ceil(LOOK_SEGMENTS));
-            return;
+        let best = |live_max: u64, is_excluded: &dyn Fn(u32) -> bool| {
+            let live_max: u64 = live_max.min(blocks - blocks / gain_part);
+            segments.best_victim(live_max, shared.log.next_sequence(), |segment| {
+                self.head.segment() == Some(segment) || is_excluded(segment)
+            })
         };
-        self.victim = Some(Victim::segment(
-            segment,
-            segments.role(segment),
-            segments.blocks_of(segment),
-        ));
+        let available: usize = shared.log.free_segments_count() + dying;
+        let is_short: bool = self.unfinished.has_damaged()
+            && (available < shared.ledger.reserve()
+                || (shared.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
+        let choice: Choice = self.unfinished.choose(shared, is_short);
+        let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
+        self.victim = match choice {
+            Choice::Any => best(blocks, &is_left_alone).map(victim),
+            Choice::Retry(segment, patience) => Some(victim(segment).with_patience(patience)),
+            Choice::Fitting => {
+                let spare: u64 = available.saturating_sub(shared.ledger.collection_floor()) as u64;
+                let room: u64 = self.head.left(segments) + spare * blocks;
+                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone).map(victim)
+            }
+            Choice::Wait => None,
+        };
+        if self.victim.is_none() {
+            self.look_again = now.after(LOOK_AGAIN * segments.count().div_ceil(LOOK_SEGMENTS));
+        }
     }
 
     /// A stretch of the victim, or some blocks of it, has come from the disk.
@@ -471,12 +482,12 @@ impl Collector {
             return;
         };
         if shared.segments.live_in(segment) > 0 {
-            let is_leaked: bool = shared.discarded.has_leaked && shared.discarded.is_empty() && !is_damaged;
-            let until = shared
-                .now
-                .after(if is_leaked { LEAVE_LEAKED_ALONE } else { LEAVE_ALONE });
-            self.left_alone.insert(segment, until);
-            return;
+            let obstacle: Obstacle = match is_damaged {
+                true => Obstacle::Damage,
+                false if shared.discarded.has_leaked && shared.discarded.is_empty() => Obstacle::Leak,
+                false => Obstacle::Other,
+            };
+            return self.unfinished.note(shared, segment, obstacle);
         }
         shared.report(Report::Collected(CollectionReport {
             segments: 1,

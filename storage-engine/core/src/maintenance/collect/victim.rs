@@ -23,6 +23,7 @@ use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::headroom::Headroom;
 use super::leaves::{Groups, is_awaited, load_for};
+use super::unfinished::Patience;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::space::segments::Role;
@@ -75,6 +76,7 @@ pub(super) struct Victim {
     /// leave so much unused in another that nothing is gained.
     pub(super) batch_max: u64,
     pub(super) is_damaged: bool,
+    patience: Patience,
 }
 
 impl Victim {
@@ -95,7 +97,12 @@ impl Victim {
             batch: Vec::new(),
             batch_max: MOVED_BLOCKS_MAX as u64,
             is_damaged: false,
+            patience: Patience::Full,
         }
+    }
+
+    pub(super) fn with_patience(self, patience: Patience) -> Self {
+        Self { patience, ..self }
     }
 
     /// Blocks of one volume that lie here and there, in the order of the disk. They are all there is to look at.
@@ -424,7 +431,11 @@ impl Victim {
         if is_replaced {
             shared.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = self.segment.is_some() && shared.is_beyond_hope(moving.from, data.is_some());
+        let is_in_the_way: bool = match self.patience {
+            Patience::None => true,
+            Patience::ForReadErrors if data.is_some() => true,
+            _ => self.segment.is_some() && shared.is_beyond_hope(moving.from, data.is_some()),
+        };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
             let data: Bytes = placeholder(moving.crcs[0]);

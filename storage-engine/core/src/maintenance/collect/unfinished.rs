@@ -1,0 +1,148 @@
+//! Victims that garbage collection could not empty, and what it does when they have used up its reserve.
+//!
+//! A victim with a corrupt block costs the space of its other blocks, and frees none until that block is repaired or given up. With
+//! such a block in every segment, collection would run out of space to move even the last blocks. So once it is *short* (fewer segments
+//! are free, or about to be, than the ledger reserves, or a write waits and no other victim is left), it takes no new victim
+//! and retries the damaged ones. Each that it empties gives a whole segment back.
+//!
+//! Writers wait meanwhile, so a block that no replica supplies gets less time ([`Patience`]). If the retries do not help, a new victim
+//! is taken only if all of it fits. So there is always a victim whose remainder can be moved.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::disk::Shared;
+use crate::disk::space::segments::Role;
+use crate::time::Timestamp;
+
+/// Before a segment that could not be emptied is a candidate again.
+const LEAVE_ALONE: Duration = Duration::from_secs(10);
+/// The same if blocks are counted that no map has. Hundreds of such segments would otherwise be the best victims again and again.
+const LEAVE_LEAKED_ALONE: Duration = Duration::from_secs(3600);
+/// Between two attempts at a damaged segment while collection is short.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// Writers wait so long for read errors to pass: half of the time after which their writes fail.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// A shortage within this time of one that lasted too long has the same cause, and is not waited out again.
+const STALL_MEMORY: Duration = Duration::from_secs(60);
+/// Attempts without patience, after which a segment no longer keeps new victims back.
+const LAST_ATTEMPTS: u32 = 8;
+/// Unreadable blocks are given up early only up to this part of a segment, as a divisor. More point to the drive, not to the medium.
+const UNREADABLE_PART: u64 = 16;
+
+/// Which blocks that no replica supplies are replaced by placeholders.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// Only those that have been failing for long.
+    Full,
+    /// Also those with wrong bytes, which do not get better.
+    ForReadErrors,
+    /// All.
+    None,
+}
+
+/// Why a victim still has live blocks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    Damage,
+    Leak,
+    Other,
+}
+
+struct Attempt {
+    epoch: u64,
+    at: Timestamp,
+    obstacle: Obstacle,
+    /// Since writers have waited for too long.
+    late_count: u32,
+}
+
+/// What to collect next.
+pub(super) enum Choice {
+    Any,
+    Retry(u32, Patience),
+    /// A victim whose live blocks all fit.
+    Fitting,
+    Wait,
+}
+
+#[derive(Default)]
+pub(super) struct Unfinished {
+    segments: BTreeMap<u32, Attempt>,
+    /// Since when a write has been waiting in this shortage.
+    stalled_since: Option<Timestamp>,
+    /// When a shortage was last seen to last too long.
+    late_at: Option<Timestamp>,
+}
+
+impl Unfinished {
+    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle) {
+        let before: u32 = self.segments.get(&segment).map_or(0, |own| own.late_count);
+        let attempt: Attempt = Attempt {
+            epoch: shared.segments.epoch(segment),
+            at: shared.now,
+            obstacle,
+            late_count: if self.late_at.is_some() { before + 1 } else { 0 },
+        };
+        self.segments.insert(segment, attempt);
+    }
+
+    pub(super) fn has(&self, segment: u32) -> bool {
+        self.segments.contains_key(&segment)
+    }
+
+    pub(super) fn has_damaged(&self) -> bool {
+        self.segments.values().any(|own| own.obstacle == Obstacle::Damage)
+    }
+
+    pub(super) fn is_left_alone(&self, segment: u32, now: Timestamp) -> bool {
+        self.segments.get(&segment).is_some_and(|own| own.is_recent(now))
+    }
+
+    pub(super) fn choose(&mut self, shared: &Shared, is_short: bool) -> Choice {
+        let (now, segments) = (shared.now, &shared.segments);
+        self.segments.retain(|&segment, own| {
+            segments.epoch(segment) == own.epoch
+                && segments.live_in(segment) > 0
+                && matches!(segments.role(segment), Role::Data | Role::Cold)
+                && (own.obstacle == Obstacle::Damage || own.is_recent(now))
+        });
+        self.late_at.take_if(|at| now.since(*at) > STALL_MEMORY);
+        let damaged = || self.segments.iter().filter(|(_, own)| own.obstacle == Obstacle::Damage);
+        if !is_short || damaged().next().is_none() {
+            self.stalled_since = None;
+            return Choice::Any;
+        }
+        if shared.is_first_waiter_blocked() {
+            self.stalled_since.get_or_insert(now);
+        }
+        let is_late: bool = self.late_at.is_some() || self.stalled_since.is_some_and(|at| now.since(at) >= STALL_MAX);
+        self.late_at = is_late.then_some(now);
+        let hopeful = damaged().filter(|(_, own)| own.late_count < LAST_ATTEMPTS || !own.is_recent(now));
+        let Some((&segment, oldest)) = hopeful.min_by_key(|(_, own)| own.at) else {
+            return Choice::Fitting;
+        };
+        // Without a waiting write, there is no reason to read the segment four times a second for an hour.
+        let is_due: bool = match self.stalled_since {
+            Some(_) => now.since(oldest.at) >= RETRY_AFTER,
+            None => !oldest.is_recent(now),
+        };
+        let are_few: bool =
+            u64::from(segments.live_in(segment)) <= shared.config.geometry.segment_blocks() / UNREADABLE_PART;
+        match (is_due, is_late && are_few) {
+            (false, _) => Choice::Wait,
+            (true, false) => Choice::Retry(segment, Patience::ForReadErrors),
+            (true, true) => Choice::Retry(segment, Patience::None),
+        }
+    }
+}
+
+impl Attempt {
+    fn is_recent(&self, now: Timestamp) -> bool {
+        let pause: Duration = match self.obstacle {
+            Obstacle::Leak => LEAVE_LEAKED_ALONE,
+            Obstacle::Damage | Obstacle::Other => LEAVE_ALONE,
+        };
+        now.since(self.at) < pause
+    }
+}
