@@ -1,5 +1,7 @@
 //! `cairn disk scrub`: starts a scrub, shows its progress, and optionally waits for it to finish.
 
+use std::time::Instant;
+
 use cairn_api::control::{self, ScrubAction};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_client::Pauses;
@@ -30,13 +32,30 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
         .into(),
         bytes_per_s: args.rate.map_or(0, |rate| rate.0),
     };
+    let asked: Instant = Instant::now();
     let mut view = ask(context, &request).await?;
     if args.wait {
         view = wait(context, view).await?;
+        require_ended(&view, asked)?;
     }
     let one: ScrubListView = ScrubListView { disks: vec![view] };
     context.output.show(&one)?;
     refuse_losses(one.disks.iter().filter(|_| args.wait))
+}
+
+/// A pass that was stopped, or whose engine has restarted, says nothing about the disk.
+fn require_ended(view: &ScrubView, asked: Instant) -> Result<(), CliError> {
+    let waited_s: u64 = asked.elapsed().as_secs();
+    if view.last_ended_s_ago.is_some_and(|ago_s| ago_s <= waited_s) {
+        return Ok(());
+    }
+    Err(CliError::failed(
+        format!(
+            "the scrub of disk {}:{} did not finish: it was stopped, or its engine has restarted",
+            view.node, view.path
+        ),
+        "run the same command again",
+    ))
 }
 
 /// Fails if the last pass of any of these disks has found blocks that it could not repair, or if the disk lists any.
@@ -64,7 +83,7 @@ fn refuse_losses<'a>(disks: impl Iterator<Item = &'a ScrubView>) -> Result<(), C
     }
     Err(CliError::failed(
         losses.join("; "),
-        "`cairn volume show VOLUME` lists the ranges, and `cairn runbook BlocksLost` says what to do",
+        "`cairn volume show VOLUME` lists the ranges, and `cairn runbook BlocksLost` says what to do; if no volume is named, see `cairn disk list`",
     ))
 }
 
@@ -131,6 +150,12 @@ async fn ask(context: &Context, request: &control::ScrubDiskRequest) -> Result<S
 /// Waits until no pass goes on.
 async fn wait(context: &Context, begun: ScrubView) -> Result<ScrubView, CliError> {
     let mut view = begun;
+    if let Some(pass) = view.running.as_ref().filter(|pass| pass.took_ms >= 1000) {
+        remark(&format!(
+            "A pass is running already, and does not read its first {} again. For a new one, use --stop first.",
+            ByteSize(pass.bytes)
+        ));
+    }
     let mut bar = None;
     let mut shown = 0;
     let mut pauses = Pauses::start();

@@ -8,7 +8,7 @@ use serde::Serialize;
 pub struct DiskHealthView {
     /// Whether it gets no new replicas, and is evacuated.
     pub failing: bool,
-    /// Why: `unlinked`, `bad-blocks`, `spare-low`, `unreliable`, `read-only`, `power-loss-protection`.
+    /// Why: `unlinked`, `unstartable`, `bad-blocks`, `spare-low`, `unreliable`, `read-only`, `power-loss-protection`.
     pub symptoms: Vec<String>,
     /// Blocks that were found corrupt or unreadable in the last week.
     pub bad_blocks: u64,
@@ -38,6 +38,10 @@ fn describe(symptom: i32) -> (&'static str, &'static str) {
         DiskSymptom::Unlinked => (
             "unlinked",
             "its file was deleted or replaced, so its data is lost when the engine stops",
+        ),
+        DiskSymptom::Unstartable => (
+            "unstartable",
+            "it was truncated or overwritten, or does not keep its own structures, so it may not start again",
         ),
         DiskSymptom::BadBlocks => ("bad-blocks", "it keeps losing blocks"),
         DiskSymptom::SpareLow => ("spare-low", "the drive is running out of spare capacity"),

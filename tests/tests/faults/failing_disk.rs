@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::process::{Child, Output};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
@@ -36,13 +37,13 @@ fn fill(cluster: &Cluster, replicas: &str) -> Result<PathBuf> {
 }
 
 /// Waits until the first engine's disk is listed with this symptom and so many replicas.
-fn await_listed(cluster: &Cluster, symptom: &str, replicas: u32) -> Result<Value> {
+pub(crate) fn await_listed(cluster: &Cluster, symptom: &str, replicas: Option<u32>) -> Result<Value> {
     wait::until("the disk is listed as failing", PATIENCE, || {
         let list: Value = cluster.json(&["disk", "list"])?;
         let mut disks = list["disks"].as_array().into_iter().flatten();
         let disk: &Value = disks.find(|disk| disk["node"] == "a").context("it is not listed")?;
         ensure!(
-            disk["health"]["symptoms"] == json!([symptom]) && disk["replicas"] == replicas,
+            disk["health"]["symptoms"] == json!([symptom]) && replicas.is_none_or(|count| disk["replicas"] == count),
             "{disk}"
         );
         Ok(disk["health"].clone())
@@ -65,7 +66,7 @@ fn the_only_replica_leaves_a_disk_whose_file_was_replaced() -> Result<()> {
         fs::remove_file(&disk)?;
         File::create(&disk)?.set_len(options().disk_bytes)?;
         cluster.add_engine(&options())?;
-        await_listed(cluster, "unlinked", 0)?;
+        await_listed(cluster, "unlinked", Some(0))?;
         let status: String = cluster.run(&["status"])?.stdout;
         ensure!(status.contains("its file was deleted or replaced"), "{status}");
         check_without_first_engine(cluster)
@@ -83,7 +84,7 @@ fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()>
         })?;
         rot::corrupt(&disk, &block())?;
         cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
-        await_listed(cluster, "bad-blocks", 2)?;
+        await_listed(cluster, "bad-blocks", Some(2))?;
         let refused: String = cluster.run(&["volume", "create", "more", "--size", "1MiB"])?.stderr;
         ensure!(refused.contains("its disk is failing"), "{refused}");
         let refused: String = cluster.run(&["volume", "clone", VOLUME, "twin"])?.stderr;
@@ -93,8 +94,38 @@ fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()>
         cluster.engines[0].start()?;
         cluster.wait_ready()?;
         cluster.add_engine(&options())?;
-        let health: Value = await_listed(cluster, "bad-blocks", 0)?;
+        let health: Value = await_listed(cluster, "bad-blocks", Some(0))?;
         ensure!(health["bad_blocks"].as_u64() >= Some(100), "{health}");
         check_without_first_engine(cluster)
+    })
+}
+
+#[test]
+fn the_only_replica_leaves_a_disk_that_was_truncated() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let disk: File = File::options().write(true).open(fill(cluster, "1")?)?;
+        disk.set_len(options().disk_bytes - 4096)?;
+        let scrub = cluster.run(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
+        ensure!(scrub.code == Some(1), "{}", scrub.text());
+        cluster.add_engine(&options())?;
+        await_listed(cluster, "unstartable", Some(0))?;
+        check_without_first_engine(cluster)
+    })
+}
+
+#[test]
+fn a_scrub_that_is_stopped_is_no_clean_one() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let disk: String = fill(cluster, "1").and_then(|_| cluster.disk_id(0))?;
+        let words: [&str; 6] = ["disk", "scrub", &disk, "--rate", "4KiB", "--wait"];
+        let mut waiter: Child = cluster.cairn().args(words).start()?;
+        wait::until("the waiting command ends", PATIENCE, || {
+            cluster.json(&["disk", "scrub", &disk, "--stop"])?;
+            waiter.try_wait()?.context("it still waits")
+        })?;
+        let Output { status, stderr, .. } = waiter.wait_with_output()?;
+        let told = String::from_utf8_lossy(&stderr);
+        ensure!(status.code() == Some(1) && told.contains("did not finish"), "{told}");
+        Ok(())
     })
 }

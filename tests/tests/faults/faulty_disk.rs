@@ -2,7 +2,7 @@
 //!
 //! Only other processes may open it. This one could not be killed while it waited for its own reply.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -15,12 +15,12 @@ use fuser::{
     OpenFlags, ReplyAttr, ReplyData, ReplyOpen, ReplyWrite, Request, Session, WriteFlags,
 };
 
-/// The offsets of the blocks that fail.
+/// The offsets of the blocks that fail, and whether a write ends that.
 #[derive(Clone, Default)]
-struct BadBlocks(Arc<Mutex<BTreeSet<u64>>>);
+struct BadBlocks(Arc<Mutex<BTreeMap<u64, bool>>>);
 
 impl BadBlocks {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, bool>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -52,7 +52,12 @@ impl FaultyDisk {
 
     /// Makes reads of the blocks at these offsets fail, until they are written, as a drive remaps a sector.
     pub(crate) fn spoil(&self, offsets: Vec<u64>) {
-        self.bad.lock().extend(offsets);
+        self.bad.lock().extend(offsets.into_iter().map(|offset| (offset, true)));
+    }
+
+    /// The same on a drive that has no spare sectors: writes succeed, and change nothing about it.
+    pub(crate) fn spoil_for_good(&self, offset: u64) {
+        self.bad.lock().insert(offset, false);
     }
 
     /// Ends all errors. The blocks are intact.
@@ -126,7 +131,7 @@ impl Filesystem for Passthrough {
     ) {
         self.bad
             .lock()
-            .retain(|bad| !(offset..offset + data.len() as u64).contains(bad));
+            .retain(|bad, is_remapped| !(*is_remapped && (offset..offset + data.len() as u64).contains(bad)));
         match (self.file.write_all_at(data, offset), u32::try_from(data.len())) {
             (Ok(()), Ok(size)) => reply.written(size),
             _ => reply.error(Errno::EIO),

@@ -9,6 +9,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, rot, wait};
 use serde_json::Value;
 
+use crate::failing_disk::await_listed;
 use crate::faulty_disk::FaultyDisk;
 use crate::lost_blocks::{OFFSET, client, is_intact, lists, ok, options, range, shows_loss_until_it_is_gone};
 use crate::scene::{self, PATIENCE};
@@ -90,5 +91,27 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
         clone_lacks(Value::Null)?;
         ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "twin")?.read(OFFSET, 4096)? == rot::marked(1));
         is_intact(cluster, 1)
+    })
+}
+
+#[test]
+fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        // The first superblock, and the first anchor.
+        for offset in [0, 64 << 10] {
+            faulty.disk.spoil(vec![offset]);
+            scrub_exits_with(cluster, 0)?;
+            faulty.disk.spoil_for_good(offset);
+            scrub_exits_with(cluster, 1)?;
+            await_listed(cluster, "unstartable", None)?;
+            faulty.disk.recover();
+            scrub_exits_with(cluster, 0)?;
+            wait::until("the disk is sound again", PATIENCE, || {
+                let list: String = cluster.run(&["disk", "list"])?.stdout;
+                ensure!(!list.contains("failing"), "{list}");
+                Ok(())
+            })?;
+        }
+        Ok(())
     })
 }

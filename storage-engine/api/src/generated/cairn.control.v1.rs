@@ -2861,6 +2861,10 @@ pub enum DiskSymptom {
     Unreliable = 4,
     ReadOnly = 5,
     PowerLossProtection = 6,
+    /// Found by a scrub.
+    ///
+    /// a structure that a start reads cannot be repaired
+    Unstartable = 7,
 }
 impl DiskSymptom {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2876,6 +2880,7 @@ impl DiskSymptom {
             Self::Unreliable => "DISK_SYMPTOM_UNRELIABLE",
             Self::ReadOnly => "DISK_SYMPTOM_READ_ONLY",
             Self::PowerLossProtection => "DISK_SYMPTOM_POWER_LOSS_PROTECTION",
+            Self::Unstartable => "DISK_SYMPTOM_UNSTARTABLE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2888,6 +2893,7 @@ impl DiskSymptom {
             "DISK_SYMPTOM_UNRELIABLE" => Some(Self::Unreliable),
             "DISK_SYMPTOM_READ_ONLY" => Some(Self::ReadOnly),
             "DISK_SYMPTOM_POWER_LOSS_PROTECTION" => Some(Self::PowerLossProtection),
+            "DISK_SYMPTOM_UNSTARTABLE" => Some(Self::Unstartable),
             _ => None,
         }
     }

@@ -75,6 +75,8 @@ pub enum Report {
         /// A pass has come to its end.
         is_over: bool,
     },
+    /// Whether the disk keeps the structures that a start reads. If not, it must be evacuated while it still runs.
+    Startable(bool),
     /// A request has waited for its volume's limits: for the counters.
     Throttled {
         /// The volume.

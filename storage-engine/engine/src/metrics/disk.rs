@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::Damage;
 
 use super::histogram::Latencies;
@@ -63,6 +63,8 @@ pub(crate) struct Harm {
     pub(crate) blocks: u64,
     pub(crate) last_found: Option<Instant>,
     pub(crate) last_lost: Option<Instant>,
+    /// A bit for each region that would not start again.
+    pub(crate) unstartable_regions: u8,
 }
 
 /// See the module. The regions of a disk share one.
@@ -82,6 +84,11 @@ impl DiskMetrics {
             Damage::Unrepairable => harm.last_lost = Some(Instant::now()),
             Damage::Repaired => {}
         }
+    }
+
+    pub(crate) fn note_startable(&self, region: DiskId, is_startable: bool) {
+        let (mut harm, number): (MutexGuard<'_, Harm>, u8) = (locked(&self.harm), region.region_number());
+        harm.unstartable_regions = harm.unstartable_regions & !(1 << number) | u8::from(!is_startable) << number;
     }
 
     pub(crate) fn harm(&self) -> Harm {

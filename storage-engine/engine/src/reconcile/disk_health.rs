@@ -71,7 +71,8 @@ fn look(engine: &Engine, histories: &mut Histories) {
         let history: &mut History = histories.entry(disk).or_insert_with(|| History::load(engine, disk));
         history.count_blocks(engine, disk);
         history.read_log(engine, path);
-        let health: DiskHealth = history.health(engine.disks.backend().is_unlinked(path));
+        let is_unstartable: bool = engine.metrics.disk(disk).harm().unstartable_regions != 0;
+        let health: DiskHealth = history.health(engine.disks.backend().is_unlinked(path), is_unstartable);
         if health.symptoms != slot.health.as_ref().map_or(&[][..], |known| &known.symptoms) {
             let symptoms: Vec<DiskSymptom> = health.symptoms().collect();
             tracing::warn!(%disk, path = %path.display(), ?symptoms, "the health of a disk has changed");
@@ -120,10 +121,11 @@ impl History {
         self.log_read_at = Some(Instant::now());
     }
 
-    fn health(&self, is_unlinked: bool) -> DiskHealth {
+    fn health(&self, is_unlinked: bool, is_unstartable: bool) -> DiskHealth {
         let warning: u8 = self.log.map_or(0, |log| log.critical_warning);
-        let own: [(bool, DiskSymptom); 2] = [
+        let own: [(bool, DiskSymptom); 3] = [
             (is_unlinked, DiskSymptom::Unlinked),
+            (is_unstartable, DiskSymptom::Unstartable),
             (self.bad.is_failing(), DiskSymptom::BadBlocks),
         ];
         let symptoms = own

@@ -119,6 +119,7 @@ impl DiskReporter {
             Report::Collected(report) => self.metrics.collected(report),
             Report::Checkpointed(report) => self.metrics.checkpointed(report),
             Report::Scrubbed { blocks, is_over } => self.metrics.scrubbed(blocks, is_over),
+            Report::Startable(is_startable) => self.own.note_startable(disk, is_startable),
             Report::Stalled(volumes) => self.metrics.note_stalled(disk, volumes),
             // The reason follows in words, and the disk's thread keeps the space.
             Report::RecoveryRefused(_) | Report::Space(_) => {}

@@ -110,9 +110,9 @@ fn a_pass_reads_every_block_once_wherever_it_begins() {
     }
 }
 
-/// What is read beside the data: 64 KiB at each long frame that [`quiet`] leaves in the log, the anchors, each segment's header, and
-/// the rest of the log's segment and of the next two.
-const LOG_BLOCKS: u64 = 7 * 16 + 2 + 255 + 3 * 1023;
+/// What is read beside the data: 64 KiB at each long frame that [`quiet`] leaves in the log, the anchors, each segment's header,
+/// about three segments that a start would search or that come next, and 1 MiB more for the start's walk through the log.
+const LOG_BLOCKS: u64 = 7 * 16 + 2 + 255 + 3 * 1023 + 256;
 
 #[test]
 fn the_pace_is_kept() {
@@ -240,8 +240,8 @@ fn single_blocks_count_for_more_than_they_are() {
         (WRITTEN + singles..WRITTEN + singles + 64).contains(&report.blocks),
         "{report:?}"
     );
-    // Each single block is also read with the log, where it has a header of its own.
-    let expected = ((WRITTEN + LOG_BLOCKS + singles * (4 + 2)) * BLOCK_BYTES) as f64 / f64::from(1 << 20);
+    // Each single block is also read twice with the log, where it has a header of its own.
+    let expected = ((WRITTEN + LOG_BLOCKS + singles * (4 + 2 * 2)) * BLOCK_BYTES) as f64 / f64::from(1 << 20);
     let took = report.took.as_secs_f64();
     assert!((took / expected - 1.0).abs() < 0.1, "{took} s instead of {expected} s");
 }

@@ -13,7 +13,7 @@ use crate::event::{DiskFault, ReadRange};
 
 /// See the module.
 pub(super) struct ChunkScrub {
-    /// The chunks that there were when the pass began, and that are not read yet. The last is next.
+    /// The chunks that there were when the round began, and that are not read yet. The last is next.
     unread: Vec<(u64, ChunkPlace)>,
 }
 

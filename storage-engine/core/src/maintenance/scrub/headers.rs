@@ -1,7 +1,7 @@
 //! Scrubs the headers of the log. The next start must read every one of them, and refuses the disk
 //! if one is corrupt.
 //!
-//! The frames that were durable when the pass began are followed from each segment's header on. The first flaw in a segment has the log
+//! The frames that were durable when the round began are followed from each segment's header on. The first flaw in a segment has the log
 //! cut past that segment. A read error may be in a payload between the headers, but a needless cut costs only a checkpoint.
 
 use std::collections::VecDeque;

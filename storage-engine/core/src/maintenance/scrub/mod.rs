@@ -8,9 +8,9 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. The commands in the meta group's log count as its blocks. What a start reads comes first
-//! ([`structures`]), and the space that it searches last ([`unused`]), once all repairs are durable ([`ending`]). So after a clean scrub,
-//! a start succeeds.
+//! pass may or may not be included. The commands in the meta group's log count as its blocks. What a start reads comes last, because a
+//! pass may take days: the [`structures`], and once all repairs are durable ([`ending`]) the space that a start searches ([`unused`]).
+//! That *round* is repeated until it finds nothing, so every repair is read back. After a clean scrub, a start succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! # Why it is safe
@@ -55,6 +55,7 @@ use crate::time::Timestamp;
 use ending::Ending;
 use pass::{Batch, Found, Pass, READ_BYTES_MIN, ScrubStep};
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
+use structures::Structures;
 use superblocks::SuperblockScrub;
 use unused::UnusedScrub;
 
@@ -73,8 +74,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 const POLL_AFTER: Duration = Duration::from_millis(2);
 /// A pass waits while so many write-backs do, or they would overflow and be dropped.
 const WRITE_BACKS_WAITING_MAX: usize = 1024;
-/// Unused space that is still unreadable after so many rounds counts as unrepairable: the drive does not remap it.
-const UNUSED_ROUNDS_MAX: u32 = 8;
+/// What is still damaged after so many rounds counts as unrepairable: the drive does not remap it.
+const ROUNDS_MAX: u32 = 8;
 
 /// How far a pass has made the disk fit for a start.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -82,7 +83,7 @@ enum Fitness {
     Fit,
     /// No checkpoint has replaced the corrupt structures.
     NotReplaced,
-    /// A start would search space that cannot be read.
+    /// Something that a start reads stays damaged, although it was rewritten.
     Unreadable,
 }
 
@@ -127,7 +128,13 @@ impl Scrub {
     /// When there is something to do next.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         match &self.pass {
-            Some(pass) => matches!(pass.step, ScrubStep::Ready | ScrubStep::Ending(_)).then_some(pass.next),
+            Some(pass) => {
+                let is_timed: bool = matches!(
+                    pass.step,
+                    ScrubStep::Ready | ScrubStep::Settling(_) | ScrubStep::Ending(_)
+                );
+                is_timed.then_some(pass.next)
+            }
             None => (self.settings.bytes_per_s > 0).then_some(self.due),
         }
     }
@@ -138,6 +145,8 @@ impl Scrub {
             (ScrubRequest::Begin { bytes_per_s }, Some(pass)) => {
                 pass.bytes_per_s = bytes_per_s.unwrap_or(pass.bytes_per_s);
                 pass.next = shared.now;
+                // What this round has read is older than the request.
+                pass.repeats |= pass.rounds > 0;
             }
             (ScrubRequest::Begin { bytes_per_s }, None) => {
                 let set = Some(self.settings.bytes_per_s).filter(|set| *set > 0);
@@ -160,7 +169,6 @@ impl Scrub {
         pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
         self.pass = Some(pass);
         self.superblocks.damage = DamageCounts::default();
-        self.superblocks.begin(shared);
     }
 
     /// Begins what is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a page of their map.
@@ -194,18 +202,23 @@ impl Scrub {
             return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
         }
         if let Some(unused) = pass.unused.take() {
-            return match unused.has_found {
-                true if pass.unused_rounds < UNUSED_ROUNDS_MAX => pass.step = ScrubStep::Ending(Ending::new(now)),
-                true => self.end(shared, Fitness::Unreadable, stopped),
-                false => self.end(shared, Fitness::Fit, stopped),
+            let has_found: bool = unused.has_found || pass.corrupt_in_round > 0;
+            return match has_found {
+                true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
+                false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
+                _ => self.begin_round(shared, has_found),
             };
         }
-        pass.structures.take_if(|structures| structures.is_done());
+        if pass.structures.take_if(|structures| structures.is_done()).is_some() {
+            pass.step = ScrubStep::Ending(Ending::new(now));
+            return;
+        }
         if pass.structures.is_some() || shared.repairs.write_backs() > WRITE_BACKS_WAITING_MAX {
             pass.next = now.after(POLL_AFTER);
             return;
         }
         let stretches = match pass.next_stretches(groups) {
+            Ok(stretches) if stretches.is_empty() && pass.only.is_none() => return self.begin_round(shared, true),
             Ok(stretches) if stretches.is_empty() => {
                 pass.step = ScrubStep::Ending(Ending::new(now));
                 return;
@@ -234,9 +247,20 @@ impl Scrub {
         });
     }
 
+    /// A round that is only repeated for a request does not count towards the limit.
+    fn begin_round(&mut self, shared: &mut Shared, counts: bool) {
+        let Some(pass) = &mut self.pass else { return };
+        if std::mem::take(&mut pass.repeats) || pass.rounds == 0 {
+            self.superblocks.begin(shared);
+        }
+        (pass.rounds, pass.corrupt_in_round) = (pass.rounds + u32::from(counts), 0);
+        // The checkpoint that the last round has asked for must be there first, or this one would find the same.
+        pass.step = ScrubStep::Settling(Ending::new(shared.now));
+    }
+
     fn go_on_if_durable(&mut self, shared: &mut Shared, stopped: u64) {
         let Some(pass) = &mut self.pass else { return };
-        let ScrubStep::Ending(ending) = &mut pass.step else {
+        let (ScrubStep::Settling(ending) | ScrubStep::Ending(ending)) = &mut pass.step else {
             return;
         };
         let Some(is_repaired) = ending
@@ -246,9 +270,10 @@ impl Scrub {
             pass.next = shared.now.after(POLL_AFTER);
             return;
         };
-        if is_repaired && pass.only.is_none() {
+        if matches!(pass.step, ScrubStep::Settling(_)) {
+            (pass.structures, pass.step) = (Some(Structures::new(shared)), ScrubStep::Ready);
+        } else if is_repaired && pass.only.is_none() {
             (pass.unused, pass.step) = (Some(UnusedScrub::new(shared)), ScrubStep::Ready);
-            pass.unused_rounds += 1;
         } else {
             self.end(shared, Fitness::NotReplaced, stopped);
         }
@@ -262,8 +287,8 @@ impl Scrub {
             shared.repairs.lost.complete();
         }
         let mut report: ScrubReport = pass.report(shared);
-        let repaired: u64 = pass.corrupt_structures * u64::from(fitness != Fitness::NotReplaced);
-        let unreadable: u64 = u64::from(fitness == Fitness::Unreadable);
+        let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
+        let unreadable: u64 = u64::from(fitness == Fitness::Unreadable && pass.corrupt_in_round == 0);
         let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
         let superblocks: DamageCounts = self.superblocks.damage;
         report.damage.found += superblocks.found + unreadable + stopped;
@@ -275,6 +300,8 @@ impl Scrub {
             unrepairable = report.damage.unrepairable, took = ?report.took, "scrubbed"
         );
         self.last = Some((report, shared.now));
+        let is_startable: bool = fitness != Fitness::Unreadable && superblocks.unrepairable == 0;
+        shared.report(Report::Startable(is_startable));
         shared.report(Report::Scrubbed {
             blocks: 0,
             is_over: true,
@@ -297,7 +324,8 @@ impl Scrub {
                 .structures
                 .as_mut()
                 .is_some_and(|own| own.read(shared, groups, result));
-            pass.corrupt_structures += u64::from(is_corrupt);
+            pass.corrupt_in_round += u64::from(is_corrupt);
+            pass.corrupt_structures = pass.corrupt_structures.max(pass.corrupt_in_round);
             pass.unused.iter_mut().for_each(|own| own.read(shared, result));
             return;
         }

@@ -54,6 +54,9 @@ pub(super) enum ScrubStep {
     Reading(Batch),
     /// A block of the first stretch is being repaired.
     Repairing(Batch),
+    /// Before a round reads the structures.
+    Settling(Ending),
+    /// Before it reads the unused space.
     Ending(Ending),
 }
 
@@ -62,11 +65,12 @@ pub(super) struct Pass {
     pub(super) bytes_per_s: u64,
     /// The one replica that it verifies, if it is not of the whole disk.
     pub(super) only: Option<GroupId>,
-    /// Until they are read.
+    /// While they are read.
     pub(super) structures: Option<Structures>,
-    /// While it is read, and how often that has begun.
     pub(super) unused: Option<UnusedScrub>,
-    pub(super) unused_rounds: u32,
+    /// The rounds that have begun, and whether a request has come during the last.
+    pub(super) rounds: u32,
+    pub(super) repeats: bool,
     origin: ScrubPlace,
     at: ScrubPlace,
     has_wrapped: bool,
@@ -75,9 +79,11 @@ pub(super) struct Pass {
     damage_before: DamageCounts,
     /// The losses that the list could not take before it began.
     pub(super) overflows_before: u64,
-    /// The lost blocks that it has met, and the corrupt structures.
+    /// The lost blocks that it has met.
     pub(super) lost_blocks: u64,
+    /// The most that any round has found, and those of the last.
     pub(super) corrupt_structures: u64,
+    pub(super) corrupt_in_round: u64,
     pub(super) step: ScrubStep,
     /// Nothing is read before.
     pub(super) next: Timestamp,
@@ -93,9 +99,10 @@ impl Pass {
             began: shared.now,
             bytes_per_s,
             only,
-            structures: only.is_none().then(|| Structures::new(shared)),
+            structures: None,
             unused: None,
-            unused_rounds: 0,
+            rounds: 0,
+            repeats: false,
             origin,
             at: origin,
             has_wrapped: false,
@@ -105,6 +112,7 @@ impl Pass {
             overflows_before: shared.repairs.lost.overflows(),
             lost_blocks: 0,
             corrupt_structures: 0,
+            corrupt_in_round: 0,
             step: ScrubStep::Ready,
             next: shared.now,
             read_at: shared.now,

@@ -1,4 +1,4 @@
-//! The first part of a pass: the structures that a start reads. Whatever is corrupt there is replaced from memory.
+//! Scrubs the structures that a start reads. Whatever is corrupt there is replaced from memory.
 
 use std::collections::BTreeMap;
 

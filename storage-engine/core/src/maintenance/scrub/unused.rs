@@ -5,7 +5,7 @@
 //! zeros, which makes the drive remap it, or moves the log out of its segment.
 //!
 //! Where a start searches depends on all that it finds on the way. So the scrub runs a start's own [`Recovery`] of the log, and makes its
-//! reads. It drops the records and the outcome, which mean nothing while the log is being written. It also reads the next free segments,
+//! reads. It drops the records and the outcome, which mean nothing while the log is being written. It also reads one more free segment,
 //! in case the log moves on.
 //!
 //! The search changes with every checkpoint, so this is the last part of a pass. A repair takes another checkpoint, and may
@@ -27,9 +27,6 @@ use crate::disk::space::segments::Role;
 use crate::event::{DiskFault, IoId, ReadRange};
 use crate::log::recovery::{LogRead, LogStart, READ_BYTES_MAX, RecoveredRecord, Recovery, RecoverySink};
 use crate::mutation::mutated;
-
-/// A start searches the next free segment. The second takes its place if the log moves on.
-const NEXT_SEGMENTS: usize = 2;
 
 /// Why something is read.
 #[derive(Clone, Copy)]
@@ -74,7 +71,8 @@ impl UnusedScrub {
             return scrub;
         }
         scrub.drive(|recovery, mut ids, out| recovery.start(&mut ids, out));
-        for segment in shared.log.free_segments_in_order().take(NEXT_SEGMENTS) {
+        // The recovery searches the next free segment. The second takes its place if the log moves on.
+        if let Some(segment) = shared.log.free_segments_in_order().nth(1) {
             let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
             for offset in (first..end).step_by(READ_BYTES_MAX as usize) {
                 let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
@@ -123,7 +121,7 @@ impl UnusedScrub {
         }
         if let Purpose::Recovery(io) = purpose {
             self.drive(|recovery, mut ids, out| {
-                drop(recovery.completed(io, result.clone(), &mut ids, out, &mut Discard))
+                drop(recovery.completed(io, result.clone(), &mut ids, out, &mut Discard));
             });
         }
     }
