@@ -17,9 +17,12 @@ const SEGMENTS_SAMPLED: u32 = 16;
 /// The superblock that a device of this size would have, without its cluster and node; `None` if it shows no sign of being a disk.
 pub fn derive_superblock(device: &dyn Device, device_size: u64) -> Option<Superblock> {
     let header_at = |offset: u64| SegmentHeader::decode(&device.read(offset, BLOCK)?).ok();
-    let disk: DiskId = header_at(SEGMENTS_START_DEFAULT)
-        .filter(|first| first.segment == 0)?
-        .disk;
+    // More than the first segment may be wiped. A header counts only at its own place, since a volume may hold the image of a disk.
+    let disk: DiskId = (0..SEGMENTS_SAMPLED).find_map(|segment| {
+        let sizes = (SEGMENT_SIZE_MIN.ilog2()..=SEGMENT_SIZE_MAX.ilog2()).map(|power| 1_u64 << power);
+        let mut headers = sizes.filter_map(|size| header_at(SEGMENTS_START_DEFAULT + size * u64::from(segment)));
+        Some(headers.find(|found| found.segment == segment)?.disk.whole())
+    })?;
     let headers_found = |layout: &Superblock| {
         let places = (0..layout.regions).flat_map(|region| (0..SEGMENTS_SAMPLED).map(move |segment| (region, segment)));
         let is_there = |&(region, segment): &(u8, u32)| {
@@ -94,6 +97,14 @@ mod tests {
                 Some(layout)
             );
         }
+    }
+
+    #[test]
+    fn the_first_segments_may_be_wiped_too() {
+        let layout: Superblock = Superblock::unclaimed(DISK, SIZE, 4 << 20, 0).unwrap();
+        let mut device: Sparse = with_used_segments(&layout, 8);
+        device.0.retain(|offset, _| *offset > 16 << 20);
+        assert_eq!(derive_superblock(&device, SIZE), Some(layout));
     }
 
     #[test]

@@ -267,7 +267,7 @@ pub enum DiskError {
 }
 
 /// What an empty disk holds.
-pub(crate) const NOTHING: &str = "only zeros";
+pub(crate) const NOTHING: &str = "only zeros at its ends";
 
 /// What to do about a disk that is none of ours. Only an empty one may be formatted on a word.
 fn remedy(found: &str) -> &'static str {
