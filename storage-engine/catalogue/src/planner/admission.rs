@@ -68,7 +68,12 @@ pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, 
     if volume.origin.as_ref().is_some_and(|origin| !origin.is_whole()) {
         return Err("it is still being flattened or restored: wait for that".to_owned());
     }
-    room_on_own_disks(catalogue, seen, volume, bytes)
+    // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse it.
+    let as_if_sound: Observation = Observation {
+        failing: [].into(),
+        ..seen.clone()
+    };
+    room_on_own_disks(catalogue, &as_if_sound, volume, bytes)
 }
 
 /// Whether each replica's disk can take so much more.

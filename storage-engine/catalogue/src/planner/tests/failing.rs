@@ -7,6 +7,8 @@ use cairn_api::ids::{DiskId, GroupId};
 use super::Scene;
 use crate::names::DEFAULT_POOL;
 use crate::placement::{self, PlacementRequest};
+use crate::planner::admission;
+use crate::records::VolumeRecord;
 use crate::samples::disk;
 
 /// The disks that replicas are leaving.
@@ -53,4 +55,14 @@ fn a_failing_disk_gets_no_new_volume() {
     };
     assert!(place(3).unwrap().iter().all(|(_, own)| *own != disk(1)));
     assert!(place(4).unwrap_err().details.contains("its disk is failing"));
+}
+
+#[test]
+fn a_failing_disk_does_not_prevent_a_revert() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    scene.made();
+    scene.failing = [disk(1)].into();
+    let volume: &VolumeRecord = scene.catalogue.volumes.get(&GroupId(2)).unwrap();
+    assert_eq!(admission::revert(&scene.catalogue, &scene.seen(), volume, 4096), Ok(()));
+    assert!(admission::revert(&scene.catalogue, &scene.seen(), volume, u64::MAX).is_err());
 }
