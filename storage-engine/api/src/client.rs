@@ -74,6 +74,9 @@ impl ClientId {
         }
     }
 
+    /// [`STANDBY`], as it holds a primary whose lease has expired. Nobody writes with this token.
+    pub const EXPIRED_LEASE: Self = Self::standby(GENERATION_MAX - 1);
+
     /// The generation.
     pub const fn generation(self) -> u64 {
         self.generation

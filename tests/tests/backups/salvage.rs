@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::s3::{self, Server};
 use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
 use crate::sites::{PATIENCE, with_sites};
@@ -59,6 +60,25 @@ fn a_round_that_a_salvage_interrupts_is_applied_again() -> Result<()> {
         west.round()?;
         west.copy("promote s3/shop --force --yes").ok()?;
         ensure!(west.last()? == last, "the standby lacks a part of its round");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_primary_that_was_salvaged_while_open_is_never_taken_for_a_standby() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |[east, _], _| {
+        east.round()?;
+        for name in ["data", "wal"] {
+            await_volume(east.cluster, name, |volume| volume["health"] == "healthy")?;
+        }
+        east.cluster.engines[0].kill()?;
+        salvage_from_first(east.cluster, &["data", "wal"])?;
+        east.copy("demote s3/shop --force").ok()?;
+        let released: Value = east.copy("release data wal --yes").ok()?.json()?;
+        ensure!(
+            released["reset_to_unix_s"].is_null(),
+            "it went back to a round: {released}"
+        );
         Ok(())
     })
 }

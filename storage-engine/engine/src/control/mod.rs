@@ -29,6 +29,7 @@ mod replicas;
 mod restore;
 mod revert;
 mod salvage;
+mod salvaged_copy;
 mod scrub;
 mod settings;
 pub(crate) mod sharing;

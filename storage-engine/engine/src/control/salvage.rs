@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::is_standby;
 use cairn_api::control as api;
 use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
@@ -18,6 +17,7 @@ use cairn_catalogue::{
 use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
 use tonic::{Request, Status};
 
+use super::salvaged_copy;
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
 use crate::peers::survey::{self, Survey};
@@ -60,7 +60,9 @@ pub(super) async fn volume(
     let mut cancelled: Vec<SnapshotId> = unfinished(&*engine.meta.barrier().await?, group)
         .map(|record| record.id)
         .collect();
+    salvaged_copy::suspect(engine, group).await?;
     let salvaged: Remains = have_salvaged(engine, group, survivor).await?;
+    salvaged_copy::clear_if_whole(engine, group, survivor).await?;
     let snapshots: Vec<SnapshotId> = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
     cancelled.retain(|snapshot| !snapshots.contains(snapshot));
     lose_snapshots(engine, group, cancelled).await?;
@@ -151,7 +153,7 @@ async fn further_consequences(
 
 /// The survivor keeps a holder that rewrites the volume, whatever has become of that on the other replicas.
 fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: NodeId, node: &str) -> Option<String> {
-    if is_standby(holder) {
+    if salvaged_copy::is_worker(holder) {
         return Some(format!(
             "The replica on {node} is fenced by a copy, and may hold half a round. It stays fenced until `cairn copy run` or `cairn copy release` has seen to that."
         ));

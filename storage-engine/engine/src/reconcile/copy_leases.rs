@@ -98,7 +98,7 @@ async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
             volume = volume.name,
             "fencing: its copy has not confirmed in time that this cluster is the primary"
         );
-        let handing: Handing = Handing::take(ClientId::standby(uuid::Uuid::new_v4().as_u64_pair().1), true);
+        let handing: Handing = Handing::take(ClientId::EXPIRED_LEASE, true);
         thread.command(
             Command::Attach {
                 spec: volume.present_spec(),

@@ -27,8 +27,12 @@ impl Replicator<'_> {
             && !self.site.snapshots(volume)?.keys().any(is_of_primary)
             && !Mutation::SalvageIgnored.is_on()
         {
+            let here: String = match last_complete(self.site, volume)? {
+                Some(_) => format!("`cairn copy release {volume}` here for the last round that it has"),
+                None => format!("`cairn volume clone {volume} NAME` here for its present content"),
+            };
             return Err(Error::Locked(format!(
-                "volume '{volume}' was salvaged from a replica that was still a standby, and may hold half a round, so it stays fenced: run `cairn copy promote --force` in the other cluster, or `cairn copy release {volume}` here for the last round that it has"
+                "volume '{volume}' was salvaged from a replica that a copy's worker had fenced, and may hold half a round, so it stays fenced: run `cairn copy promote --force` in the other cluster, or {here}"
             )));
         }
         self.site.note_whole(volume, generation)

@@ -89,7 +89,7 @@ pub trait Site: Sync {
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()>;
     /// The one with the highest version.
     fn mark(&self, volume: &str) -> Result<Mark>;
-    /// The volume's generation, if it was salvaged since it was last noted as whole.
+    /// The volume's generation, if that began with a replica which a worker had fenced, and is not noted as whole.
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>>;
     /// Notes that the salvage which began this generation has left no half round.
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()>;

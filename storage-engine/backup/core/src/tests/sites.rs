@@ -57,6 +57,9 @@ impl Disk {
     pub(super) fn salvage(&mut self, survivor: &Self) {
         (self.head, self.token, self.snapshots) = (survivor.head.clone(), survivor.token, survivor.snapshots.clone());
         self.generation += 1;
+        if survivor.token.is_none() {
+            self.whole_in = self.generation;
+        }
     }
 }
 

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::labels::COPY;
+use cairn_api::labels::{COPY, COPY_LEFT};
 use cairn_backup_core::copy::{Holding, Mark};
 
-/// Names the copy that a volume has left. It outweighs [`COPY`], which a paused worker may still set.
-pub(super) const LEFT: &str = "cairn.storage/copy-left";
 /// The generation of a salvaged volume, once it is known to hold no half round.
 pub(super) const WHOLE_IN: &str = "cairn.storage/copy-whole-in";
 const PREFIX: &str = "cairn.storage/copy.";
@@ -18,7 +16,7 @@ pub(super) type Labels = BTreeMap<String, String>;
 
 /// The copy that a volume is in, or was in last.
 pub(super) fn copy_of(labels: &Labels) -> Option<&String> {
-    labels.get(LEFT).or_else(|| labels.get(COPY))
+    labels.get(COPY_LEFT).or_else(|| labels.get(COPY))
 }
 
 fn prefix(copy: &str) -> String {

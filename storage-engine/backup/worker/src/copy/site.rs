@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER};
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::{Id, Lost};
@@ -15,7 +15,7 @@ use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
 use tonic::{Code, Status};
 
-use super::marks::{self, LEFT, Labels, WHOLE_IN};
+use super::marks::{self, Labels, WHOLE_IN};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
@@ -61,7 +61,7 @@ impl ClusterSite {
     }
 
     fn is_member(&self, volume: &api::Volume) -> bool {
-        volume.labels.get(COPY) == self.copy.as_ref() && !volume.labels.contains_key(LEFT)
+        volume.labels.get(COPY) == self.copy.as_ref() && !volume.labels.contains_key(COPY_LEFT)
     }
 
     /// With its leader's word on who has it.
@@ -128,7 +128,7 @@ fn is_untouched(volume: &api::Volume) -> bool {
     let mut states = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
     volume.origin.is_none()
         && states.all(|status| status.epoch == 0)
-        && [COPY, LEFT, CLAIM]
+        && [COPY, COPY_LEFT, CLAIM]
             .iter()
             .all(|label| !volume.labels.contains_key(*label))
 }
@@ -176,7 +176,7 @@ impl Site for ClusterSite {
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
         let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
         // A worker may have enrolled the volume again since it was dismissed, and no later mark could replace this one.
-        copy.filter(|_| *mark != Mark::RELEASED || labels.contains_key(LEFT))
+        copy.filter(|_| *mark != Mark::RELEASED || labels.contains_key(COPY_LEFT))
             .and_then(|copy| marks::adding(&labels, &copy, mark))
             .map_or(Ok(()), |update| self.cluster.label(volume, update))
     }
@@ -188,8 +188,8 @@ impl Site for ClusterSite {
 
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
         let found: api::Volume = self.cluster.volume(volume)?;
-        let noted: u32 = found.labels.get(WHOLE_IN).and_then(|own| own.parse().ok()).unwrap_or(0);
-        Ok(Some(found.generation).filter(|own| *own != noted))
+        let names_it = |key: &str| found.labels.get(key) == Some(&found.generation.to_string());
+        Ok((names_it(COPY_SALVAGED) && !names_it(WHOLE_IN)).then_some(found.generation))
     }
 
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
@@ -234,7 +234,7 @@ impl Site for ClusterSite {
         }
         new.into_iter().try_for_each(|volume| {
             let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
-            update.extend([LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
+            update.extend([COPY_LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
             self.admit(&volume.name, update)?;
             // Only from now on does its label keep it awake.
             self.cluster
@@ -253,7 +253,7 @@ impl Site for ClusterSite {
         self.cluster.label(
             volume,
             [
-                (LEFT, copy.as_str()),
+                (COPY_LEFT, copy.as_str()),
                 (COPY, ""),
                 (COPY_LEASE, ""),
                 (COPY_LEASE_OVER, ""),
