@@ -10,6 +10,7 @@ use super::{View, count};
 /// The rows of a table, and the snapshots of a row. JSON has all of them.
 const ROWS_MAX: usize = 20;
 const NAMED_MAX: usize = 3;
+const UNREAD: &str = "Only a scrub finds corrupt blocks that nothing has read yet.";
 
 /// Blocks that are corrupt, and that no replica could supply.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
@@ -137,8 +138,9 @@ impl View for RepairView {
             ByteSize(self.repaired_bytes)
         );
         match &self.lost {
-            None if self.repaired_bytes == 0 => format!("Volume '{volume}' has no lost blocks."),
-            None => format!("{done} Nothing is lost any more."),
+            None if self.repaired_bytes == 0 => format!("Volume '{volume}' has no lost blocks. {UNREAD}"),
+            None => format!("{done} Nothing is lost any more. {UNREAD}"),
+            Some(lost) if lost.ranges.is_empty() => format!("{done} More are lost, which are not listed yet."),
             Some(lost) => format!("{done} Still lost: {}.\n\n{}", lost.summary(), lost.table()),
         }
     }

@@ -122,3 +122,32 @@ fn a_copy_goes_on_past_a_lost_block_and_its_standby_has_lost_the_same() -> Resul
         lacks(west.cluster, "data", &[3, 4, 5, 6, 7], &[5])
     })
 }
+
+#[test]
+fn a_standby_repairs_its_own_loss_from_the_round() -> Result<()> {
+    with_sites(&options(), |[east, west], _| {
+        write_marked(east.cluster, "data", &[3, 4])?;
+        east.round().and_then(|_| west.round())?;
+        corrupt(west.cluster, 3)?;
+        let scrub: String = format!("disk scrub {} --rate 1GiB --wait", west.cluster.disk_id(0)?);
+        refused(cairn(west.cluster, &scrub), 1, &["'data'"])?;
+        east.ok("demote s3/shop --force")?;
+        west.ok("promote s3/shop")?;
+        lacks(west.cluster, "data", &[3, 4], &[])
+    })
+}
+
+#[test]
+fn a_repair_goes_on_to_an_earlier_backup_if_the_newest_lacks_blocks() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write_marked(cluster, "v", &[3, 4])?;
+        json(cluster, "create v --to vault")?;
+        write_marked(cluster, "v", &[3])?;
+        corrupt(cluster, 3)?;
+        refused(backup(cluster, "create v --to vault"), 1, &["incomplete"])?;
+        typed(cluster, "volume repair v --from vault/v")?;
+        lacks(cluster, "v", &[3, 4], &[])
+    })
+}

@@ -8,7 +8,7 @@ use cairn_api::units::ByteSize;
 use cairn_backup::copy::{
     self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, STANDBY_METRIC, Settings, Status,
 };
-use cairn_backup::{Error, Repository, now_unix_s, time_text};
+use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
 
 use super::job::{Job, told};
 use super::lost;
@@ -63,6 +63,7 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
             )
         })
         .collect();
+    warn_of_losses(&job.cluster()?, &status.settings.volumes);
     job.output.show(&CopyListView { copies: vec![status] })?;
     if matches!(command, CopyCommand::Run { .. }) {
         return lost::refuse(
@@ -73,6 +74,15 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
     // A failover has happened all the same, and a script must go on with it.
     lacks.iter().for_each(|lack| remark(&format!("warning: {lack}")));
     Ok(())
+}
+
+fn warn_of_losses<'a>(cluster: &Cluster, volumes: impl IntoIterator<Item = &'a String>) {
+    for (volume, bytes) in cluster.lost_bytes(volumes) {
+        remark(&format!(
+            "warning: reads of {} of volume '{volume}' fail in this cluster: see `cairn volume show {volume}`",
+            ByteSize(bytes)
+        ));
+    }
 }
 
 fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<CopyWorker, CliError> {
@@ -113,6 +123,7 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
 fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<CopyWorker, CliError> {
     let publish = || metrics_file.map_or(Ok(()), |path| write_metrics(path, &worker.status()?));
     if once {
+        worker.repair();
         worker
             .turn()
             .and_then(|_turn| worker.replicator().step(true))
@@ -171,6 +182,7 @@ fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
 
 fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
     let _turn: File = worker.turn().map_err(told)?;
+    worker.repair();
     worker.replicator().demote(force).map_err(|error| match error {
         Error::Conflict(_) if !force => {
             told(error).with_remedy("on the primary, stop the volumes' clients first, or add --force")
@@ -220,7 +232,9 @@ fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, Cli
             span(seconds)
         ));
     }
-    reach(&worker, &["Primary"]).map(|()| worker)
+    reach(&worker, &["Primary"])?;
+    worker.repair();
+    Ok(worker)
 }
 
 fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
@@ -268,8 +282,16 @@ fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError>
         "These volumes will no longer be copied, and both clusters may then write to theirs.",
         yes,
     )?;
-    let reset_to_unix_s: Option<u64> =
-        copy::release(&job.cluster()?, &volumes.iter().cloned().collect()).map_err(told)?;
+    let cluster: Cluster = job.cluster()?;
+    let reset_to_unix_s: Option<u64> = copy::release(&cluster, &volumes.iter().cloned().collect()).map_err(told)?;
+    for volume in volumes {
+        for snapshot in copy::diverged(&cluster, volume).unwrap_or_default() {
+            remark(&format!(
+                "Snapshot {snapshot} keeps content that the volume no longer has."
+            ));
+        }
+    }
+    warn_of_losses(&cluster, volumes);
     job.output.show(&ReleasedView {
         released: volumes.to_vec(),
         reset_to_unix_s,

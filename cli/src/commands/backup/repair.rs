@@ -1,6 +1,6 @@
 //! `cairn volume repair`.
 
-use cairn_backup::{Cluster, Repaired, Repository};
+use cairn_backup::{BackupId, Cluster, Error, Filter, Manifest, Origin, Repaired, Repository};
 
 use super::inspect;
 use super::job::{Job, told};
@@ -11,8 +11,19 @@ use crate::views::{LostView, RepairView};
 
 pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliError> {
     let (repository, cluster): (Repository, Cluster) = (job.open(&args.from.target)?, job.cluster()?);
-    let (id, manifest) = inspect::find(job, &repository, &args.from, &args.choice.filter()).map_err(told)?;
-    let repaired: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
+    let (mut id, mut manifest) = inspect::find(job, &repository, &args.from, &args.choice.filter()).map_err(told)?;
+    let mut repaired: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
+    // The newest backups may lack the very blocks that are wanted.
+    while repaired.lost.is_some()
+        && args.from.name.is_none()
+        && !manifest.lost.is_empty()
+        && let Some(earlier) = previous(&repository, &id, &manifest).map_err(told)?
+    {
+        (manifest, id) = (repository.manifest(&earlier).map_err(told)?, earlier);
+        let more: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
+        (repaired.bytes, repaired.lost) = (repaired.bytes + more.bytes, more.lost);
+        repaired.corrupt_objects.extend(more.corrupt_objects);
+    }
     for key in &repaired.corrupt_objects {
         remark(&format!("warning: object {key} of the backup is missing or corrupt"));
     }
@@ -24,9 +35,26 @@ pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliEr
     };
     job.output.show(&view)?;
     view.lost.map_or(Ok(()), |lost| {
+        let remedy: &str = if lost.truncated {
+            "more are lost than the disk can list: run `cairn disk scrub --wait` on the leader's disk, and repeat this command"
+        } else {
+            "use a backup of a time at which the volume had those blocks (`cairn backup list`), or see `cairn runbook BlocksLost`"
+        };
         Err(CliError::failed(
             format!("volume '{}' still has lost blocks: {}", args.name, lost.summary()),
-            "use a backup of a time at which the volume had those blocks (`cairn backup list`), or see `cairn runbook BlocksLost`",
+            remedy,
         ))
     })
+}
+
+/// The backup of the same volume before this one.
+fn previous(repository: &Repository, id: &BackupId, manifest: &Manifest) -> Result<Option<BackupId>, Error> {
+    let origin: Origin = Origin::of(&manifest.subject);
+    let same: Filter = Filter {
+        cluster: Some(origin.cluster),
+        volume_id: Some(origin.volume_id),
+        ..Filter::default()
+    };
+    let all = repository.matches(Some(&id.volume), &same)?.candidates.into_iter();
+    Ok(all.map(|own| own.id).filter(|own| own < id).max())
 }

@@ -1,6 +1,8 @@
 //! The worker's part in carrying lost blocks: it asks which they are, and marks them in the volumes that it writes (RFC 0017).
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::{panic, thread};
 
 use cairn_api::control as api;
 use cairn_backup_core::format::{BLOCK_BYTES, Lost};
@@ -11,6 +13,8 @@ use crate::cluster::Cluster;
 
 /// Of one request, which is one entry of the volume's log.
 const REQUEST_BLOCKS: u8 = 255;
+/// Requests under way at once. Each waits for a commit.
+const REQUESTS_MAX: usize = 16;
 
 impl Cluster {
     /// What a volume's leader lists. `with_sources` adds what the sources of a clone that is not flattened list.
@@ -23,6 +27,12 @@ impl Cluster {
         let reply: api::GetLostBlocksReply =
             self.call_once(&doing, async |client| client.get_lost_blocks(request.clone()).await)?;
         Ok(reply.lost)
+    }
+
+    /// What those volumes have lost of their present content. One whose leader does not answer at once is left out.
+    pub fn lost_bytes<'a>(&self, volumes: impl IntoIterator<Item = &'a String>) -> BTreeMap<String, u64> {
+        let lost = |name: &String| Some((name.clone(), self.lost_blocks(name, false).ok()??.volume_bytes));
+        volumes.into_iter().filter_map(lost).filter(|own| own.1 > 0).collect()
     }
 
     /// A read fails for other reasons too, such as a missing quorum. Only the engines know that a block is lost.
@@ -44,21 +54,27 @@ impl Cluster {
     /// Makes blocks fail until they are overwritten: with a token those of a standby, and without those that a restore has not written yet.
     pub(crate) fn mark_lost(&self, volume: &api::Volume, standby_token: Option<u64>, lost: &Lost) -> Result<()> {
         let doing: String = format!("cannot mark the lost blocks of volume '{}'", volume.name);
-        for Range { start, end } in lost.ranges() {
-            for first in (start..end).step_by(REQUEST_BLOCKS.into()) {
-                let request: api::MarkLostRequest = api::MarkLostRequest {
-                    name: volume.name.clone(),
-                    volume_id: volume.volume_id,
-                    block: first,
-                    blocks: (end - first).min(REQUEST_BLOCKS.into()),
-                    standby_token,
-                };
-                self.call(&doing, async |client| {
-                    client.mark_lost(request.clone()).await.map_err(after_upgrade)
-                })?;
-            }
-        }
-        Ok(())
+        let split = |Range { start, end }| (start..end).step_by(REQUEST_BLOCKS.into()).map(move |first| first..end);
+        let parts: Vec<Range<u64>> = lost.ranges().into_iter().flat_map(split).collect();
+        let mark = |part: &Range<u64>| {
+            let request: api::MarkLostRequest = api::MarkLostRequest {
+                name: volume.name.clone(),
+                volume_id: volume.volume_id,
+                block: part.start,
+                blocks: (part.end - part.start).min(REQUEST_BLOCKS.into()),
+                standby_token,
+            };
+            self.call(&doing, async |client| {
+                client.mark_lost(request.clone()).await.map_err(after_upgrade)
+            })
+            .map(drop)
+        };
+        thread::scope(|scope| {
+            let shares = parts.chunks(parts.len().div_ceil(REQUESTS_MAX).max(1));
+            let threads = Vec::from_iter(shares.map(|share| scope.spawn(|| share.iter().try_for_each(mark))));
+            let mut ends = threads.into_iter().map(thread::ScopedJoinHandle::join);
+            ends.try_for_each(|end| end.unwrap_or_else(|cause| panic::resume_unwind(cause)))
+        })
     }
 }
 

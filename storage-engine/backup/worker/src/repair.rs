@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_api::control as api;
-use cairn_backup_core::format::{BLOCK_BYTES, CHUNK_BLOCKS, Manifest, Run};
+use cairn_backup_core::format::{BLOCK_BYTES, CHUNK_BLOCKS, Lost, Manifest, Run};
 use cairn_backup_core::{Error, Index, Repository, Result};
 
 use crate::cluster::Cluster;
 
 /// Between two looks at whether the repairs are durable.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Of one request, as the engines allow.
+const PIECES_MAX: usize = 256;
 
 /// What a repair has achieved.
 #[derive(Debug, Default)]
@@ -33,7 +35,8 @@ impl Cluster {
             return Ok(repaired);
         };
         let index: Index = Index::default();
-        for (chunk, lost) in by_chunk(&before) {
+        let mut batch: Vec<api::RestoredPiece> = Vec::new();
+        for (chunk, lost) in by_chunk(&before, &manifest.lost) {
             let read: Vec<(Run, Bytes)> = match index.read(repository, manifest, &[chunk]) {
                 Err(Error::Damaged { key, .. }) => {
                     repaired.corrupt_objects.insert(key);
@@ -41,17 +44,12 @@ impl Cluster {
                 }
                 read => read?,
             };
-            let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
-                name: name.to_owned(),
-                pieces: pieces(&read, &lost),
-                replica_id: 0,
-            };
-            let reply: api::RepairVolumeReply = self
-                .call(&format!("cannot repair volume '{name}'"), async |client| {
-                    client.repair_volume(request.clone()).await
-                })?;
-            repaired.bytes += reply.repaired_blocks * BLOCK_BYTES;
+            if batch.len() + lost.len() > PIECES_MAX {
+                repaired.bytes += self.offer(name, std::mem::take(&mut batch))?;
+            }
+            batch.extend(pieces(&read, &lost));
         }
+        repaired.bytes += self.offer(name, batch)?;
         let (expected_bytes, begun): (u64, Instant) = (before.bytes.saturating_sub(repaired.bytes), Instant::now());
         loop {
             repaired.lost = self.persist(|| self.lost_blocks(name, false))?;
@@ -62,14 +60,30 @@ impl Cluster {
             thread::sleep(PAUSE);
         }
     }
+
+    /// Returns the bytes that the volume's leader has taken.
+    fn offer(&self, name: &str, pieces: Vec<api::RestoredPiece>) -> Result<u64> {
+        if pieces.is_empty() {
+            return Ok(0);
+        }
+        let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+            name: name.to_owned(),
+            pieces,
+            replica_id: 0,
+        };
+        let reply: api::RepairVolumeReply = self.call(&format!("cannot repair volume '{name}'"), async |client| {
+            client.repair_volume(request.clone()).await
+        })?;
+        Ok(reply.repaired_blocks * BLOCK_BYTES)
+    }
 }
 
-/// The lost blocks of each chunk.
-fn by_chunk(lost: &api::LostBlocks) -> BTreeMap<u64, BTreeSet<u64>> {
+/// The lost blocks of each chunk, without those that the backup lacks too.
+fn by_chunk(lost: &api::LostBlocks, lacking: &Lost) -> BTreeMap<u64, BTreeSet<u64>> {
     let mut chunks: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     for range in &lost.ranges {
         let first: u64 = range.offset_bytes / BLOCK_BYTES;
-        for block in first..first + range.length_bytes / BLOCK_BYTES {
+        for block in (first..first + range.length_bytes / BLOCK_BYTES).filter(|block| !lacking.contains(*block)) {
             chunks.entry(block / CHUNK_BLOCKS).or_default().insert(block);
         }
     }

@@ -48,7 +48,8 @@ impl Lost {
         other.0.iter().for_each(|(chunk, mask)| self.insert(*chunk, *mask));
     }
 
-    pub(crate) fn contains(&self, block: u64) -> bool {
+    /// Whether it has this block.
+    pub fn contains(&self, block: u64) -> bool {
         self.mask(block / CHUNK_BLOCKS) >> (block % CHUNK_BLOCKS) & 1 == 1
     }
 

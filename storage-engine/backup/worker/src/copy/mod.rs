@@ -1,13 +1,15 @@
 //! The worker of a copy in another cluster. [`cairn_backup_core::copy`] has the protocol.
 
 mod marks;
+mod repair;
 mod site;
 mod status;
 mod writer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -34,11 +36,19 @@ pub fn release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<u
     cairn_backup_core::copy::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
 }
 
+/// The snapshots of a volume that keep writes which a copy has undone, as `VOLUME@SNAPSHOT`.
+pub fn diverged(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
+    status::diverged(&ClusterSite::new(cluster, None, Placement::default()), volume)
+}
+
 /// One cluster's side of a copy.
 pub struct CopyWorker {
     journal: Journal,
     site: ClusterSite,
     lock: PathBuf,
+    cluster: Cluster,
+    /// The lost bytes of each volume that the last repair has left. It is not repeated until they change.
+    unrepaired: Mutex<BTreeMap<String, u64>>,
 }
 
 impl CopyWorker {
@@ -55,6 +65,8 @@ impl CopyWorker {
             journal: Journal::new(repository, name)?,
             lock: folder.join(format!("{mark}-{}.lock", cluster.id())),
             site: ClusterSite::new(cluster, Some(mark), placement),
+            cluster: cluster.clone(),
+            unrepaired: Mutex::default(),
         })
     }
 
@@ -123,6 +135,9 @@ impl CopyWorker {
         let (_turn, role, begun): (File, Role, Instant) = (self.turn()?, self.journal.role()?, Instant::now());
         let interval: Duration = Duration::from_secs(role.settings.interval_s);
         let recent: Option<(u64, Instant)> = sent.filter(|(epoch, at)| *epoch == role.epoch && at.elapsed() < interval);
+        if recent.is_none() {
+            self.repair();
+        }
         self.replicator().step(recent.is_none())?;
         let (_, at) = sent.insert(recent.unwrap_or((role.epoch, begun)));
         // Never none, so that a command gets its turn.

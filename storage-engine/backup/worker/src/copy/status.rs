@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_backup_core::Result;
-use cairn_backup_core::copy::{DIVERGED_PREFIX, Holding, Phase, Replicator, Role, Round, Settings, Site, VolumeState};
+use cairn_backup_core::copy::{
+    DIVERGED_PREFIX, Holding, Mark, Phase, Replicator, Role, Round, Settings, Site, VolumeState,
+};
 use serde::Serialize;
 
 /// The metric for [`Status::standby_unix_s`], and its help text.
@@ -51,13 +53,21 @@ pub struct Status {
 
 /// Whether a salvage has taken the round that a standby volume is on record to have.
 fn lacks_marked_round(site: &dyn Site, volume: &str) -> Result<bool> {
-    if site.state(volume)? == VolumeState::Outside || site.unchecked_salvage(volume)?.is_none() {
+    if site.state(volume)? == VolumeState::Outside {
         return Ok(false);
     }
-    let Holding::Standby(Some(name)) = site.mark(volume)?.holding else {
+    let mark: Mark = site.mark(volume)?;
+    let Holding::Standby(Some(name)) = &mark.holding else {
         return Ok(false);
     };
-    Ok(!site.snapshots(volume)?.contains_key(&name))
+    // A worker deletes a round's snapshot after it has marked the next.
+    Ok(!site.snapshots(volume)?.contains_key(name) && site.mark(volume)? == mark)
+}
+
+pub(super) fn diverged(site: &dyn Site, volume: &str) -> Result<Vec<String>> {
+    let names = site.snapshots(volume)?.into_keys();
+    let own = names.filter(|name| name.starts_with(DIVERGED_PREFIX));
+    Ok(own.map(|name| format!("{volume}@{name}")).collect())
 }
 
 impl Status {
@@ -83,12 +93,7 @@ impl Status {
                 VolumeState::Fenced => fenced.push(volume.clone()),
                 VolumeState::Open => {}
             }
-            diverged.extend(
-                site.snapshots(volume)?
-                    .keys()
-                    .filter(|name| name.starts_with(DIVERGED_PREFIX))
-                    .map(|name| format!("{volume}@{name}")),
-            );
+            diverged.extend(self::diverged(site, volume)?);
         }
         Ok(Self {
             name: journal.name.clone(),

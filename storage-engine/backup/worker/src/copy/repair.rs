@@ -1,0 +1,37 @@
+//! Repairs the lost blocks of a copy's volumes from this cluster's last round. No later round writes a block that has not changed.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use cairn_backup_core::Result;
+use cairn_backup_core::copy::{Round, Site as _};
+use cairn_backup_core::format::Manifest;
+
+use super::CopyWorker;
+use crate::repair::Repaired;
+
+impl CopyWorker {
+    /// A failure is only logged: it must not hold up a round or a failover.
+    pub fn repair(&self) {
+        if let Err(error) = self.try_to_repair() {
+            tracing::warn!(copy = self.journal.name, %error, "lost blocks were not repaired from the last round");
+        }
+    }
+
+    fn try_to_repair(&self) -> Result<()> {
+        let mut left = self.unrepaired.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(Round { members, .. }) = self.journal.rounds()?.remove(self.site.id()) else {
+            return Ok(());
+        };
+        let lost: BTreeMap<String, u64> = self.cluster.lost_bytes(members.keys());
+        left.retain(|volume, bytes| lost.get(volume) == Some(bytes));
+        for volume in lost.into_keys() {
+            if !left.contains_key(&volume) {
+                let manifest: Manifest = self.journal.repository.manifest(&members[&volume].id()?)?;
+                let repaired: Repaired = self.cluster.repair(&self.journal.repository, &manifest, &volume)?;
+                left.extend(repaired.lost.map(|own| (volume, own.volume_bytes)));
+            }
+        }
+        Ok(())
+    }
+}
