@@ -18,8 +18,8 @@ use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
     NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
-    keys, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, shared_filesystem,
-    snapshots, teams, undo, upkeep, velero, watch,
+    keys, lost_blocks, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared,
+    shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -80,6 +80,12 @@ pub(crate) struct Options {
         "shared_only", "undo_only", "teams_only",
     ])]
     scale_only: bool,
+    /// Only a lost block, in a PVC's events and in the dashboard. No other run has it.
+    #[arg(long, conflicts_with_all = [
+        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
+        "shared_only", "undo_only", "teams_only", "scale_only",
+    ])]
+    lost_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -102,6 +108,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(teams::NODES, |cluster, _, _| teams::prove(cluster))]
     } else if options.scale_only {
         vec![(scale::NODES, |cluster, _, _| scale::prove(cluster))]
+    } else if options.lost_only {
+        vec![(lost_blocks::NODES, |cluster, _, _| lost_blocks::prove(cluster))]
     } else if options.undo_only {
         vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {

@@ -12,6 +12,7 @@ pub(crate) mod getting_started;
 mod hooks;
 pub(crate) mod installation;
 pub(crate) mod keys;
+pub(crate) mod lost_blocks;
 pub(crate) mod migration;
 mod mirrors;
 pub(crate) mod mistakes;
