@@ -151,3 +151,18 @@ fn a_repair_goes_on_to_an_earlier_backup_if_the_newest_lacks_blocks() -> Result<
         lacks(cluster, "v", &[3, 4], &[])
     })
 }
+
+#[test]
+fn a_primary_gets_back_from_the_round_before_what_a_round_finds_lost() -> Result<()> {
+    with_sites(&options(), |[east, west], _| {
+        write_marked(east.cluster, "data", &[3, 4])?;
+        east.round().and_then(|_| west.round())?;
+        // The same bytes, so that the next round has to read them.
+        write_marked(east.cluster, "data", &[3])?;
+        corrupt(east.cluster, 3)?;
+        refused(east.copy("run s3/shop --once"), 1, &["lacks 4 KiB"])?;
+        east.ok("demote s3/shop --force")?;
+        west.ok("promote s3/shop")?;
+        lacks(west.cluster, "data", &[3, 4], &[])
+    })
+}

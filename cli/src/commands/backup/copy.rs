@@ -123,10 +123,9 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
 fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<CopyWorker, CliError> {
     let publish = || metrics_file.map_or(Ok(()), |path| write_metrics(path, &worker.status()?));
     if once {
-        worker.repair();
         worker
             .turn()
-            .and_then(|_turn| worker.replicator().step(true))
+            .and_then(|_turn| worker.step_with_repairs())
             .and(publish())
             .map_err(told)?;
     } else {

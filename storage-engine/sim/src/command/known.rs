@@ -32,9 +32,12 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::CutByRequest => 3,
         Mutation::TrimShowsBase => 16,
-        Mutation::RangeRefusalTrusted => 17,
+        Mutation::RangeRefusalTrusted | Mutation::ScrubSkipsPages | Mutation::ScrubSkipsUnused => 17,
         Mutation::RemovalNotListed => 21,
-        Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
+        Mutation::HoldForgotten
+        | Mutation::ReadsWithoutLease
+        | Mutation::ResumesAfterTheft
+        | Mutation::ScrubSkipsAnchors => 22,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
         Mutation::EdgesBeforeAttachment => 233,

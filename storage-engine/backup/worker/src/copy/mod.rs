@@ -135,10 +135,10 @@ impl CopyWorker {
         let (_turn, role, begun): (File, Role, Instant) = (self.turn()?, self.journal.role()?, Instant::now());
         let interval: Duration = Duration::from_secs(role.settings.interval_s);
         let recent: Option<(u64, Instant)> = sent.filter(|(epoch, at)| *epoch == role.epoch && at.elapsed() < interval);
-        if recent.is_none() {
-            self.repair();
+        match recent {
+            None => self.step_with_repairs()?,
+            Some(_) => self.replicator().step(false)?,
         }
-        self.replicator().step(recent.is_none())?;
         let (_, at) = sent.insert(recent.unwrap_or((role.epoch, begun)));
         // Never none, so that a command gets its turn.
         Ok(interval

@@ -11,18 +11,32 @@ use super::CopyWorker;
 use crate::repair::Repaired;
 
 impl CopyWorker {
+    /// A step of the protocol between two repairs. Its round may be the first to meet a loss, and then lacks what the one before has.
+    pub fn step_with_repairs(&self) -> Result<()> {
+        let before: Option<Round> = self.own_round();
+        self.repair_from(before.as_ref());
+        self.replicator().step(true)?;
+        self.repair_from(before.as_ref());
+        Ok(())
+    }
+
     /// A failure is only logged: it must not hold up a round or a failover.
     pub fn repair(&self) {
-        if let Err(error) = self.try_to_repair() {
+        self.repair_from(self.own_round().as_ref());
+    }
+
+    fn own_round(&self) -> Option<Round> {
+        self.journal.rounds().ok()?.remove(self.site.id())
+    }
+
+    fn repair_from(&self, round: Option<&Round>) {
+        if let Some(Err(error)) = round.map(|own| self.try_to_repair(own)) {
             tracing::warn!(copy = self.journal.name, %error, "lost blocks were not repaired from the last round");
         }
     }
 
-    fn try_to_repair(&self) -> Result<()> {
+    fn try_to_repair(&self, Round { members, .. }: &Round) -> Result<()> {
         let mut left = self.unrepaired.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Round { members, .. }) = self.journal.rounds()?.remove(self.site.id()) else {
-            return Ok(());
-        };
         let lost: BTreeMap<String, u64> = self.cluster.lost_bytes(members.keys());
         left.retain(|volume, bytes| lost.get(volume) == Some(bytes));
         for volume in lost.into_keys() {
