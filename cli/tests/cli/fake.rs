@@ -317,7 +317,7 @@ impl Control for Service {
             ScrubAction::Unspecified => {
                 if let Some(running) = scrub.running.take() {
                     match running.blocks {
-                        512.. => (scrub.last, scrub.last_ended_s_ago) = (Some(pass(512)), 1),
+                        512.. => (scrub.last, scrub.last_ended_s_ago) = (Some(pass(512)), 0),
                         blocks => scrub.running = Some(pass(blocks + 256)),
                     }
                 }
