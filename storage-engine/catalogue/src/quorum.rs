@@ -6,7 +6,7 @@
 //! An approval outlasts the moves that are in progress when it is granted, so the quorum must hold in every voter configuration that
 //! the group may pass through: new replicas are promoted in any order, and then outgoing ones are removed in any order. A reachable new
 //! replica counts even while it lags, because it is promoted only after it has caught up. A dead outgoing replica is removed before its
-//! successor is promoted, which only takes away a vote that did not count.
+//! successor is promoted, so it does not count from then on, even if it returns.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,7 @@ use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
 use crate::group::Group;
+use crate::member_changes::MoveStep;
 use crate::mutation::mutated;
 use crate::observation::Observation;
 
@@ -32,6 +33,8 @@ pub(crate) fn loss(
             Some("is drained")
         } else if mutated!(PermitCountsLaggards) {
             None
+        } else if may_be_removed(group, member) {
+            Some("is being removed")
         } else if group.coming().any(|coming| coming == member) {
             (!seen.serves(member.disk)).then_some("does not answer")
         } else {
@@ -58,6 +61,12 @@ pub(crate) fn loss(
             )
         })
     })
+}
+
+/// The leader may have removed it already. It is not told so, and goes on reporting as a voter.
+fn may_be_removed(group: &Group<'_>, member: &Member) -> bool {
+    let mut moves = group.changes.moves.iter();
+    moves.any(|own| matches!(own.step, MoveStep::Switch | MoveStep::Withdraw) && own.leaving.contains(member))
 }
 
 /// The sets of voters that the group may have until all that is under way is done, the present one first.
