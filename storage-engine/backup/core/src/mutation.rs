@@ -14,6 +14,7 @@ pub(crate) enum Mutation {
     LossResumed,
     LostBaseTakenForZeros,
     LossNotMarked,
+    LostVersionIgnored,
     SalvageIgnored,
     HoldIgnored,
     ReceiptIgnored,

@@ -144,6 +144,11 @@ impl<'a> Attempt<'a> {
             subject: self.request.subject.clone(),
             digest: packer.footer.digest,
             lost: packer.lost.clone(),
+            lost_since: match &self.base {
+                _ if packer.lost.is_empty() => None,
+                Some(base) if !packer.has_new_loss => base.lost_since.or(Some(self.id.session)),
+                _ => Some(self.id.session),
+            },
             figures,
             locked_until_unix_s: 0,
             data_locked_until_unix_s: 0,

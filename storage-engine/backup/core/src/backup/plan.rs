@@ -14,6 +14,8 @@ pub(super) struct Job {
     pub(super) chunk: u64,
     /// What the volume says has changed, and what the base lacks.
     pub(super) changed: u64,
+    /// What the base lacks, and has not changed since.
+    pub(super) still_lacking: u64,
     /// What has to be stored again, changed or not.
     pub(super) forced: u64,
     /// Of these two, what is to be read from the snapshot and from the base. The rest is zeros.
@@ -72,6 +74,7 @@ impl Plan<'_> {
         let mut job = Job {
             chunk,
             changed: self.lacking.mask(chunk) * u64::from(!Mutation::LossForgotten.is_on()),
+            still_lacking: self.lacking.mask(chunk),
             earlier: self.earlier.take(chunk)?,
             ..Job::default()
         };
@@ -80,6 +83,7 @@ impl Plan<'_> {
             let count: u64 = blocks.end.min(end) - blocks.start;
             let mask: u64 = u64::MAX >> (CHUNK_BLOCKS - count) << (blocks.start % CHUNK_BLOCKS);
             job.changed |= mask;
+            job.still_lacking &= !mask;
             zeros |= if *is_zero { mask } else { 0 };
             blocks.start += count;
         }

@@ -12,7 +12,7 @@ use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, 
 use super::rewrite::{Rewriter, is_unchanged};
 use super::site::{Holding, Mark, VolumeState};
 use crate::error::{Error, Result, twice};
-use crate::format::Manifest;
+use crate::format::{Extent, Lost, Manifest};
 use crate::mutation::Mutation;
 use crate::notes::WRONG_DIGEST;
 use crate::repository::Repository;
@@ -273,12 +273,22 @@ impl Download<'_> {
         );
         let mut rewriter: Rewriter<'_> = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
         // Layers have lost blocks as zeros. So the base's are made that, and the target's are marked after all other writes.
-        if let Some(base) = base.as_ref().filter(|_| at.chunk == 0) {
-            rewriter.zero(base.lost.ranges().into_iter().map(Ok))?;
+        // Those that both lack stay as they are: a former primary may have them intact, or have the checksums to repair them.
+        let lacking: Lost = base.as_ref().map(|base| base.lost.clone()).unwrap_or_default();
+        let spared: Lost = base
+            .as_ref()
+            .map(|base| base.lost_in_common(target))
+            .unwrap_or_default();
+        if at.chunk == 0 {
+            rewriter.zero(lacking.without(&spared).ranges().into_iter().map(Ok))?;
         }
         loop {
-            let before: Option<&str> = at.snapshot.as_deref().filter(|_| base.is_some());
-            rewriter.apply(repository, &difference.window(&mut at.chunk)?, before, &mut at.added)?;
+            let extents: Vec<Extent> = spared.beside(&difference.window(&mut at.chunk)?).collect();
+            if let Some(before) = at.snapshot.as_deref().filter(|_| base.is_some()) {
+                at.added
+                    .subtract(rewriter.digest_of(repository, before, lacking.beside(&extents))?);
+            }
+            rewriter.apply(repository, &extents, &mut at.added)?;
             if difference.peek()?.is_none() {
                 break;
             }
@@ -289,7 +299,7 @@ impl Download<'_> {
             self.copy.save(&mut self.record)?;
             self.copy.prune(self.role, &self.record, volume)?;
         }
-        rewriter.mark_lost(&target.lost)?;
+        rewriter.mark_lost(&target.lost.without(&spared))?;
         at.added.add(base.map(|base| base.digest).unwrap_or_default());
         let key: String = target
             .layers

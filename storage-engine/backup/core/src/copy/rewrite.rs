@@ -160,25 +160,24 @@ impl<'a> Rewriter<'a> {
         self.site.mark_lost(self.volume, self.token, lost)
     }
 
-    /// Writes extents over what the snapshot `before` shows, and updates the digest.
-    pub(super) fn apply(
-        &mut self,
+    /// The digest of what a snapshot has in the place of these extents.
+    pub(super) fn digest_of(
+        &self,
         repository: &Repository,
-        extents: &[Extent],
-        before: Option<&str>,
-        digest: &mut Digest,
-    ) -> Result<()> {
-        if let Some(before) = before {
-            let mut replaced: Digest = Digest::default();
-            Reader::open(self.site, self.volume, before)?.read(
-                extents.iter().map(|extent| Ok(extent.run.range())),
-                |(blocks, data)| {
-                    repository.digest(&mut replaced, blocks.start, &data);
-                    Ok(())
-                },
-            )?;
-            digest.subtract(replaced);
-        }
+        snapshot: &str,
+        extents: impl Iterator<Item = Extent>,
+    ) -> Result<Digest> {
+        let mut digest: Digest = Digest::default();
+        let ranges = extents.map(|extent| Ok(extent.run.range()));
+        Reader::open(self.site, self.volume, snapshot)?.read(ranges, |(blocks, data)| {
+            repository.digest(&mut digest, blocks.start, &data);
+            Ok(())
+        })?;
+        Ok(digest)
+    }
+
+    /// Writes extents, and adds them to the digest.
+    pub(super) fn apply(&mut self, repository: &Repository, extents: &[Extent], digest: &mut Digest) -> Result<()> {
         extents
             .iter()
             .filter(|extent| extent.place.is_none())

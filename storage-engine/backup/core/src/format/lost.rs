@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::extent::{BLOCK_BYTES, CHUNK_BLOCKS, runs};
+use super::extent::{BLOCK_BYTES, CHUNK_BLOCKS, Extent, runs};
 
 /// A set of blocks: by chunk, a bit for each.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -41,6 +41,17 @@ impl Lost {
     pub fn within(&self, chunks: &[u64]) -> Self {
         let own = chunks.iter().filter_map(|chunk| Some((*chunk, *self.0.get(chunk)?)));
         Self(own.collect())
+    }
+
+    /// Those that another set does not have.
+    pub(crate) fn without(&self, other: &Self) -> Self {
+        let own = self.0.iter().map(|(chunk, mask)| (*chunk, mask & !other.mask(*chunk)));
+        Self(own.filter(|(_, mask)| *mask != 0).collect())
+    }
+
+    /// What is left of extents beside these blocks.
+    pub(crate) fn beside<'a>(&'a self, extents: &'a [Extent]) -> impl Iterator<Item = Extent> {
+        extents.iter().flat_map(|own| own.without(self.mask(own.run.chunk())))
     }
 
     /// Adds those of another set.

@@ -11,6 +11,7 @@ use super::extent::Extent;
 use super::keys::Digest;
 use super::lost::Lost;
 use super::names::{Id, ObjectId};
+use crate::mutation::Mutation;
 
 /// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
 pub(crate) const TOMBSTONE: &[u8] = b"cairn: given up\n";
@@ -77,6 +78,9 @@ pub struct Manifest {
     /// The blocks that it lacks. Whoever restores it must keep them from reading as zeros.
     #[serde(default, skip_serializing_if = "Lost::is_empty")]
     pub lost: Lost,
+    /// The session of the backup since which all of them have been lacking, and unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_since: Option<Id>,
     /// What it cost.
     pub figures: Figures,
     /// Before this nobody can delete it; 0 without a lock.
@@ -115,6 +119,15 @@ impl<'de> Deserialize<'de> for Manifest {
 }
 
 impl Manifest {
+    /// The blocks that both lack, if they are known to be the same versions of those blocks.
+    pub(crate) fn lost_in_common(&self, other: &Self) -> Lost {
+        let is_same: bool = self.lost_since.is_some() && self.lost_since == other.lost_since;
+        match is_same || Mutation::LostVersionIgnored.is_on() {
+            true => self.lost.without(&self.lost.without(&other.lost)),
+            false => Lost::default(),
+        }
+    }
+
     /// What a restore writes.
     pub fn data_bytes(&self) -> u64 {
         self.packs

@@ -7,6 +7,7 @@ mod copies;
 mod encryption;
 mod losses;
 mod lost_blocks;
+mod lost_rounds;
 mod releases;
 mod salvages;
 mod scene;

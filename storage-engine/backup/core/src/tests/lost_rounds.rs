@@ -1,0 +1,82 @@
+//! Rounds that lack blocks, applied to a former primary that has got those blocks back.
+
+use std::ops::Range;
+
+use super::copies::{Run, promote};
+use super::sites::Disk;
+use super::volume::LOST;
+use crate::mutation::{Mutation, SEEDED};
+
+const BLOCKS: Range<usize> = 300..304;
+const REPAIRED: u16 = 77;
+
+fn with_disk<T>(run: &Run, site: &'static str, work: impl FnOnce(&mut Disk) -> T) -> T {
+    let mut clusters = run.clusters.lock().unwrap();
+    work(clusters.disks.get_mut(&(site, "data".to_owned())).unwrap())
+}
+
+fn write(run: &Run, site: &'static str, blocks: Range<usize>, value: u16) {
+    with_disk(run, site, |disk| disk.head.write(blocks, value));
+}
+
+fn read(run: &Run, site: &'static str) -> Vec<u16> {
+    with_disk(run, site, |disk| disk.head.values[BLOCKS].to_vec())
+}
+
+fn fail_over(run: &Run, from: &'static str, to: &'static str) {
+    run.at(from, 0, |copy| copy.demote(false).and_then(|()| copy.step(true)))
+        .unwrap();
+    run.at(to, 0, |copy| promote(copy, false)).unwrap();
+}
+
+/// East loses the blocks, hands over to west, and is then repaired. A repair is no write, and reaches the snapshots too.
+fn repaired_after_failover() -> Run {
+    let run: Run = Run::new(1);
+    write(&run, "east", BLOCKS, LOST);
+    run.sync();
+    fail_over(&run, "east", "west");
+    with_disk(&run, "east", |disk| {
+        let snapshots = disk.snapshots.values_mut().map(|(_, own)| own);
+        for volume in snapshots.chain([&mut disk.head]) {
+            volume.values[BLOCKS].fill(REPAIRED);
+        }
+    });
+    run
+}
+
+/// The blocks that the standby writes for the primary's next round.
+fn copied_blocks(run: &Run) -> usize {
+    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    run.clusters.lock().unwrap().copied_blocks = 0;
+    run.at("east", 0, |copy| copy.step(true)).unwrap();
+    run.clusters.lock().unwrap().copied_blocks
+}
+
+#[test]
+fn a_repaired_standby_keeps_its_blocks_and_a_failback_ends_the_loss() {
+    let run: Run = repaired_after_failover();
+    run.sync();
+    assert_eq!(copied_blocks(&run), 0);
+    write(&run, "west", 301..302, 5);
+    assert_eq!(copied_blocks(&run), 2, "the one block is zeroed, and then written");
+    assert_eq!(read(&run, "west"), [LOST, 5, LOST, LOST]);
+    fail_over(&run, "west", "east");
+    run.sync();
+    for site in ["east", "west"] {
+        assert_eq!(read(&run, site), [REPAIRED, 5, REPAIRED, REPAIRED]);
+    }
+}
+
+#[test]
+fn a_block_that_is_written_and_lost_again_never_reads_as_its_older_version() {
+    let block_after = |skipped_rounds: usize| {
+        let run: Run = repaired_after_failover();
+        write(&run, "west", 300..301, LOST);
+        (0..skipped_rounds).for_each(|_| run.at("west", 0, |copy| copy.step(true)).unwrap());
+        run.sync();
+        read(&run, "east")[0]
+    };
+    assert_eq!([0, 2].map(block_after), [LOST; 2]);
+    SEEDED.set(Some(Mutation::LostVersionIgnored));
+    assert_eq!(block_after(0), REPAIRED);
+}
