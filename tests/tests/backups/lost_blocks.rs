@@ -82,6 +82,23 @@ fn a_backup_lacks_only_what_no_earlier_one_has_and_every_restore_says_so() -> Re
 }
 
 #[test]
+fn a_volume_sleeps_once_the_loss_that_kept_it_awake_is_repaired() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        for name in ["v", "twin"] {
+            typed(cluster, &format!("volume create {name} --size 1MiB --replicas 1"))?;
+        }
+        write_marked(cluster, "v", &[3])?;
+        corrupt(cluster, 3)?;
+        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        write_marked(cluster, "twin", &[3])?;
+        json(cluster, "create twin --to vault")?;
+        typed(cluster, "volume repair v --from vault/twin")?;
+        typed(cluster, "volume sleep v --to vault").map(drop)
+    })
+}
+
+#[test]
 fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<()> {
     with_fresh(&options(), |cluster| {
         add_vault(cluster)?;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
 use crate::sites::{PATIENCE, with_sites};
-use crate::user::{MIB, await_volume, json, noisy, read, typed};
+use crate::user::{MIB, add_vault, await_volume, json, noisy, read, typed};
 
 #[test]
 fn a_restore_starts_over_after_a_salvage() -> Result<()> {
@@ -80,6 +80,59 @@ fn a_primary_that_was_salvaged_while_open_is_never_taken_for_a_standby() -> Resu
             "it went back to a round: {released}"
         );
         Ok(())
+    })
+}
+
+#[test]
+fn a_primary_that_was_salvaged_after_its_lease_had_expired_is_never_taken_for_a_standby() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |[east, _], _| {
+        east.ok("set s3/shop --fence-after 30s")?;
+        east.round()?;
+        for name in ["data", "wal"] {
+            await_volume(east.cluster, name, |volume| volume["health"] == "healthy")?;
+        }
+        for name in ["data", "wal"] {
+            wait::until("the lease has expired on all replicas", PATIENCE * 2, || {
+                let volume: Value = east.cluster.volume(name)?;
+                let mut replicas = volume["replicas"].as_array().into_iter().flatten();
+                ensure!(
+                    volume["attached_to"].is_string() && replicas.all(|own| own["lag"] == 0),
+                    "{volume}"
+                );
+                Ok(())
+            })?;
+        }
+        east.cluster.engines[0].kill()?;
+        salvage_from_first(east.cluster, &["data", "wal"])?;
+        let released: Value = east.copy("release data wal --yes").ok()?.json()?;
+        ensure!(
+            released["reset_to_unix_s"].is_null(),
+            "it went back to a round: {released}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        add_vault(cluster)?;
+        noisy(cluster, "data", MIB)?;
+        json(cluster, "create data --to vault")?;
+        json(cluster, "restore vault/data new --no-wait")?;
+        await_volume(cluster, "new", |volume| volume["health"] == "healthy")?;
+        cluster.engines[2].kill()?;
+        json(cluster, "restore vault/data new")?;
+        let holds = |cluster: &Cluster| {
+            let collected: Value = json(cluster, "collect vault")?;
+            Ok::<usize, anyhow::Error>(collected["holds"].as_array().context("no holds are listed")?.len())
+        };
+        ensure!(holds(cluster)? == 1);
+        cluster.start_engines()?;
+        wait::until("the hold is released", PATIENCE, || {
+            ensure!(holds(cluster)? == 0);
+            Ok(())
+        })
     })
 }
 

@@ -83,7 +83,7 @@ impl Repository {
     }
 
     /// All, with the store's times of them.
-    pub(crate) fn holds(&self) -> Result<BTreeMap<Hold, u64>> {
+    pub fn holds(&self) -> Result<BTreeMap<Hold, u64>> {
         let mut holds: BTreeMap<Hold, u64> = BTreeMap::new();
         for folder in ["holds/", "pins/"] {
             holds.extend(self.scan(folder, |object: Object| {

@@ -138,6 +138,13 @@ impl Cluster {
             keeps_existing: true,
         };
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
+        if !manifest.lost.is_empty() {
+            // No volume sleeps in an incomplete backup, and an attempt after a repair would find it under the same name.
+            match repository.delete_after_sleep(&id) {
+                Err(Error::Locked(_)) => {}
+                deleted => deleted?,
+            }
+        }
         refuse_losses(&order.volume, &manifest.lost)?;
         let hold: Hold = Hold::of_sleep(&id);
         repository.hold(&hold, &manifest)?;
@@ -267,6 +274,7 @@ impl Cluster {
     pub fn maintain(&self, target: &str, repository: &Repository, keep_woken: Duration) -> Result<()> {
         self.check_sleepers(target, repository)?;
         self.delete_after_sleep(repository, keep_woken)
+            .and(self.release_finished(repository))
             .and(self.measure_space(repository, None))
             .map_err(|error| Error::Failed(error.to_string()))
     }

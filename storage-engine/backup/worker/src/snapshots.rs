@@ -157,6 +157,12 @@ impl Cluster {
             .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
         self.report_space(target.id(), None, &[])?;
         // A label may name a snapshot that was deleted earlier.
+        self.each_volume(|volume| self.erase_records(volume, &prefix(&target.key)))?;
+        Ok(all.len())
+    }
+
+    /// Visits all volumes, a page at a time.
+    pub(crate) fn each_volume(&self, mut visit: impl FnMut(&api::Volume)) -> Result<()> {
         let mut request: api::ListVolumesRequest = api::ListVolumesRequest {
             entries_max: PAGE_VOLUMES,
             ..Default::default()
@@ -165,12 +171,10 @@ impl Cluster {
             let page: api::ListVolumesReply = self.call("cannot list volumes", async |client| {
                 client.list_volumes(request.clone()).await
             })?;
-            for volume in &page.volumes {
-                self.erase_records(volume, &prefix(&target.key));
-            }
+            page.volumes.iter().for_each(&mut visit);
             match page.volumes.last().filter(|_| page.more) {
                 Some(last) => request.after.clone_from(&last.name),
-                None => return Ok(all.len()),
+                None => return Ok(()),
             }
         }
     }

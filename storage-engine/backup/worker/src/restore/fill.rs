@@ -155,7 +155,8 @@ impl Job<'_> {
         Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.hold.id).unwrap_or_default())))
     }
 
-    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its hold then stays until it expires.
+    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its hold then stays until a
+    /// collection finds that replica whole.
     fn is_needless(&self) -> bool {
         let is_needed = |now: api::Volume| {
             now.volume_id == self.volume.volume_id && now.origin.is_some_and(|origin| origin.still_needed)

@@ -95,6 +95,21 @@ pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Vol
 }
 
 impl Cluster {
+    /// Releases the holds that restores have kept for a lagging replica, once that has caught up.
+    pub(crate) fn release_finished(&self, repository: &Repository) -> Result<()> {
+        let mut holds: BTreeMap<Hold, u64> = repository.holds()?;
+        holds.retain(|hold, _| *hold != Hold::of_sleep(&hold.backup));
+        if holds.is_empty() {
+            return Ok(());
+        }
+        self.each_volume(|volume| {
+            let is_finished: bool = volume.origin.as_ref().is_some_and(|own| own.whole && !own.still_needed);
+            if let Some(hold) = origin_of(volume).filter(|hold| is_finished && holds.contains_key(hold)) {
+                release(repository, &hold);
+            }
+        })
+    }
+
     /// A volume as the backup's was.
     pub fn volume_for(id: &BackupId, manifest: &Manifest, name: &str) -> api::CreateVolumeRequest {
         api::CreateVolumeRequest {
