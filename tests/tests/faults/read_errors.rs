@@ -95,6 +95,16 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
 }
 
 #[test]
+fn a_scrub_that_repairs_every_lost_block_succeeds() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        faulty.spoil(&rot::marked(1))?;
+        ok(cluster, "volume clone v twin --wait")?;
+        faulty.disk.recover();
+        scrub_exits_with(cluster, 0)
+    })
+}
+
+#[test]
 fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         // The first superblock, and the first anchor.

@@ -92,6 +92,15 @@ impl LostList {
         self.groups.is_empty()
     }
 
+    /// How many blocks are lost at most.
+    pub(crate) fn blocks(&self) -> u64 {
+        if self.groups.values().any(|losses| losses.is_truncated) {
+            return u64::MAX;
+        }
+        let words = self.groups.values().flat_map(|losses| losses.words.values());
+        words.map(|word| u64::from(word.mask.count_ones())).sum()
+    }
+
     pub(crate) fn has(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
     }

@@ -114,6 +114,8 @@ pub(crate) struct Repairs {
     ended: VecDeque<Ended>,
     pub(crate) findings: VecDeque<findings::Finding>,
     pub(crate) lost: lost::LostList,
+    /// A retry of the listed blocks was asked for, and has not ended.
+    pub(crate) is_retry_owed: bool,
     /// The disks with a fenced replica of each volume.
     donors: BTreeMap<GroupId, Vec<DiskId>>,
 }
@@ -140,6 +142,7 @@ impl Repairs {
             ended: VecDeque::new(),
             findings: VecDeque::new(),
             lost: lost::LostList::default(),
+            is_retry_owed: false,
             donors: BTreeMap::new(),
         }
     }

@@ -49,11 +49,15 @@ pub(super) struct Retry {
     cursor: Option<Cursor>,
     next_round: Timestamp,
     pause: Duration,
+    /// Whether the next round was asked for, and the present one.
+    is_next_asked: bool,
+    is_asked: bool,
 }
 
 impl Retry {
     pub(super) fn soon(&mut self, now: Timestamp) {
         (self.next_round, self.pause) = (self.next_round.min(now.after(SOON)), Duration::ZERO);
+        self.is_next_asked = true;
     }
 
     /// More blocks are listed.
@@ -65,11 +69,14 @@ impl Retry {
         if self.cursor.is_none() && shared.now >= self.next_round && !mutated!(shared.seeded, LossNeverRetried) {
             self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
             (self.cursor, self.next_round) = (Some(Cursor::at(GroupId(0))), shared.now.after(self.pause));
+            self.is_asked = std::mem::take(&mut self.is_next_asked);
         }
         while let Some(cursor) = self.cursor
             && !shared.repairs.is_working_for(Consumer::Listed)
             && self.request_next(shared, groups, cursor)
         {}
+        self.is_asked &= self.cursor.is_some();
+        shared.repairs.is_retry_owed = self.is_next_asked || self.is_asked;
     }
 
     /// Returns whether the round can go on in this turn.

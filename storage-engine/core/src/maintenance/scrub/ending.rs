@@ -1,4 +1,5 @@
 //! The end of a pass waits until its repairs and its list of lost blocks are durable, so that a crash just after it finds them.
+//! It also waits for the retry of listed blocks that its request has caused, so that it reports no loss that is about to end.
 
 use std::time::Duration;
 
@@ -28,7 +29,9 @@ impl Ending {
         let is_late: bool = shared.now.since(self.since) > TIMEOUT;
         let repairs = &shared.repairs;
         if self.generation.is_none() {
-            let is_settled: bool = repairs.write_backs() == 0 && repairs.findings.is_empty() && repairs.lost.is_shown();
+            let is_retried: bool = repairs.lost.is_empty() || !repairs.is_retry_owed;
+            let is_settled: bool =
+                is_retried && repairs.write_backs() == 0 && repairs.findings.is_empty() && repairs.lost.is_shown();
             if !is_settled && !is_late {
                 return None;
             }

@@ -43,6 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_format::peer::RepairSource;
 
 use crate::config::ScrubSettings;
 use crate::disk::repair::ask::Loss;
@@ -287,6 +288,9 @@ impl Scrub {
             shared.repairs.lost.complete();
         }
         let mut report: ScrubReport = pass.report(shared);
+        // A block may have been repaired since the pass met it, such as from another local version.
+        let unlisted: u64 = pass.lost_blocks.saturating_sub(shared.repairs.lost.blocks());
+        report.damage.unrepairable -= unlisted.min(report.damage.repaired);
         let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
         let unreadable: u64 = u64::from(fitness == Fitness::Unreadable && pass.corrupt_in_round == 0);
         let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
@@ -398,16 +402,19 @@ impl Scrub {
         let ScrubStep::Repairing(batch) = &mut pass.step else {
             return;
         };
+        let visible: Option<&ScrubStretch> = batch.stretches.front().map(|(own, _)| own).filter(|own| own.is_visible);
         match outcome {
             RepairOutcome::Unanswered => {
                 pass.step = ScrubStep::Ready;
                 pass.next = shared.now.after(AGAIN_AFTER);
                 return;
             }
-            RepairOutcome::Lost { count, .. } if batch.stretches.front().is_some_and(|(own, _)| own.is_visible) => {
-                pass.lost_blocks += count;
-            }
-            RepairOutcome::Lost { .. } | RepairOutcome::Found(_) => {}
+            RepairOutcome::Lost { count, .. } => match visible.map(|own| own.source) {
+                Some(RepairSource::Volume) => pass.lost_blocks += count,
+                Some(_) => pass.lost_in_log += count,
+                None => {}
+            },
+            RepairOutcome::Found(_) => {}
         }
         if let Some((_, found)) = batch.stretches.front_mut() {
             *found = Found::Whole;

@@ -79,8 +79,9 @@ pub(super) struct Pass {
     damage_before: DamageCounts,
     /// The losses that the list could not take before it began.
     pub(super) overflows_before: u64,
-    /// The lost blocks that it has met.
+    /// The lost blocks that it has met: of volumes, and of the meta group's log.
     pub(super) lost_blocks: u64,
+    pub(super) lost_in_log: u64,
     /// The most that any round has found, and those of the last.
     pub(super) corrupt_structures: u64,
     pub(super) corrupt_in_round: u64,
@@ -111,6 +112,7 @@ impl Pass {
             damage_before: shared.repairs.totals(),
             overflows_before: shared.repairs.lost.overflows(),
             lost_blocks: 0,
+            lost_in_log: 0,
             corrupt_structures: 0,
             corrupt_in_round: 0,
             step: ScrubStep::Ready,
@@ -191,7 +193,7 @@ impl Pass {
             damage: DamageCounts {
                 found: now.found - before.found + self.corrupt_structures,
                 repaired: now.repaired - before.repaired,
-                unrepairable: self.lost_blocks,
+                unrepairable: self.lost_blocks + self.lost_in_log,
             },
             took: shared.now.since(self.began),
         }

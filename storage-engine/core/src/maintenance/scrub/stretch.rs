@@ -42,7 +42,7 @@ pub(super) struct MissingLeaves {
 pub(super) struct ScrubStretch {
     pub(super) group: GroupId,
     owner: Owner,
-    source: RepairSource,
+    pub(super) source: RepairSource,
     /// Or the command's index.
     lba: Lba,
     /// The disk's.
