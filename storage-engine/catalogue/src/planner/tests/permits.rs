@@ -4,6 +4,8 @@ use cairn_api::ids::GroupId;
 use proptest::prelude::*;
 
 use super::Scene;
+use super::promises::advance;
+use crate::member_changes::MoveStep;
 use crate::planner::{Permit, what_if};
 use crate::samples::{disk, node, record, run};
 use crate::{Command, DrainRequest, MaintenanceCommand};
@@ -69,6 +71,19 @@ fn a_permit_holds_through_a_move_that_is_under_way() {
             .unwrap_err()
             .contains("2 of 4 replicas while its replicas move")
     );
+}
+
+#[test]
+fn an_outgoing_voter_does_not_count_once_voters_are_being_changed() {
+    let mut scene = Scene::new(7, &[&[4, 5, 6]]);
+    scene.run(Command::MoveReplica {
+        group: FIRST,
+        replica: scene.catalogue.volumes[&FIRST].replicas[2].id,
+        place: (node(7), disk(7)),
+    });
+    advance(&mut scene, MoveStep::Switch);
+    let reason: String = drain(&mut scene, 4, false).unwrap_err();
+    assert!(reason.contains("n6 is being removed"), "{reason}");
 }
 
 #[test]

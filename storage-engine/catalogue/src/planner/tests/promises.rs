@@ -10,7 +10,7 @@ use crate::{Command, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChang
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 /// Takes the first volume's first move to this step.
-fn advance(scene: &mut Scene, step: MoveStep) {
+pub(super) fn advance(scene: &mut Scene, step: MoveStep) {
     let joining = scene.catalogue.group(FIRST).unwrap().coming().next().unwrap().replica;
     let revision = scene.catalogue.applied;
     scene.run(Command::AdvanceMove {
