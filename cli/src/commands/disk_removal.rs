@@ -9,6 +9,7 @@ use super::disk;
 use crate::args::RemoveDiskArgs;
 use crate::context::Context;
 use crate::error::{CliError, Kind};
+use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::{DiskRemovalView, DiskView};
 
@@ -42,7 +43,13 @@ pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(
             client.remove_disk(request.clone()).await.map(Response::into_inner)
         })
     };
-    let mut view = DiskRemovalView::new(&request, ask().await?);
+    let begun: control::DiskRemoval = ask().await?;
+    for volume in &begun.drops_donors_of {
+        remark(&format!(
+            "warning: volume '{volume}' has lost blocks, and its former replica on this disk is dropped, after a last attempt to read them from it"
+        ));
+    }
+    let mut view = DiskRemovalView::new(&request, begun);
     let waiting = Waiting::start();
     while !view.done && !args.no_wait && !args.cancel {
         waiting.say(view.progress());

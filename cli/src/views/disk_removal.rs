@@ -30,6 +30,7 @@ impl DiskRemovalView {
             done,
             replicas,
             waiting,
+            ..
         }: control::DiskRemoval,
     ) -> Self {
         Self {

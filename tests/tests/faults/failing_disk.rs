@@ -101,6 +101,26 @@ fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()>
 }
 
 #[test]
+fn the_removal_of_an_evacuated_disk_names_the_volume_whose_lost_blocks_it_had() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        rot::corrupt(&fill(cluster, "1")?, &block())?;
+        let disk: String = cluster.disk_id(0)?;
+        cluster.run(&["disk", "scrub", &disk, "--rate", "1GiB", "--wait"])?;
+        cluster.add_engine(&options())?;
+        wait::until("only a former replica is left on the disk", PATIENCE, || {
+            let volume: Value = cluster.volume(VOLUME)?;
+            let is_moved: bool = volume["replicas"][0]["node"] != "a" && volume["replicas"][1].is_null();
+            ensure!(is_moved && !volume["lost"].is_null(), "{volume}");
+            ensure!(cluster.engines[0].log().contains("a former replica is kept"));
+            Ok(())
+        })?;
+        let told: String = cluster.run(&["disk", "remove", &disk, "--no-wait"])?.stderr;
+        ensure!(told.contains(&format!("volume '{VOLUME}' has lost blocks")), "{told}");
+        Ok(())
+    })
+}
+
+#[test]
 fn the_only_replica_leaves_a_disk_that_was_truncated() -> Result<()> {
     with_fresh(&options(), |cluster| {
         let disk: File = File::options().write(true).open(fill(cluster, "1")?)?;

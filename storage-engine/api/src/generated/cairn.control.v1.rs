@@ -1404,6 +1404,9 @@ pub struct DiskRemoval {
     /// why one of them cannot move now
     #[prost(string, tag = "3")]
     pub waiting: ::prost::alloc::string::String,
+    /// Only in the reply that starts the removal: volumes with lost blocks, whose former replicas are dropped with the disk.
+    #[prost(string, repeated, tag = "4")]
+    pub drops_donors_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -10,6 +10,7 @@ use cairn_catalogue::{Catalogue, PlacementCommand};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
+use super::lost;
 use crate::peers::{convert, rules};
 use crate::state::Engine;
 
@@ -23,6 +24,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         )));
     }
     let is_done: bool = regions.iter().all(|region| catalogue.is_taken_out(*region));
+    let mut drops_donors_of: Vec<String> = Vec::new();
     if request.cancel {
         // A region that is out already stays out, unless all are: then the refusal says so.
         for region in regions
@@ -38,6 +40,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         .iter()
         .all(|region| catalogue.is_leaving(*region) || catalogue.is_taken_out(*region))
     {
+        drops_donors_of = lost::with_donors_on(engine, &catalogue, &regions).await;
         let turn: Turn<'_> = turn(engine).await?;
         admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(Status::failed_precondition)?;
         for region in &regions {
@@ -56,5 +59,6 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         done: regions.iter().all(|region| view.is_taken_out(*region)),
         replicas: u32::try_from(groups.len()).unwrap_or(u32::MAX),
         waiting: waiting.cloned().unwrap_or_default(),
+        drops_donors_of,
     })
 }
