@@ -46,7 +46,7 @@ use crate::disk::space::ledger::Ledger;
 use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
-use crate::log::{FrameRead, LogWriter};
+use crate::log::{FrameRead, LogWriter, SegmentEpoch};
 use crate::memory::{Heap, Memory};
 use crate::mutation::Seeded;
 use crate::pace::Pace;
@@ -379,10 +379,16 @@ impl Shared {
         }
         let reading = self.reads.first().map(IoId);
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
-        let (repairs, reading) = (&self.repairs, &self.reading);
-        let is_used = |blocks: &_| repairs.is_about(blocks) || reading.is_about(blocks);
-        for freed in self.segments.take_retired(oldest, is_used) {
-            let blocks: Range<u64> = self.segments.blocks_of(freed.segment);
+        for segment in self.segments.quiet_dead(oldest) {
+            let blocks: Range<u64> = self.segments.blocks_of(segment);
+            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) {
+                continue;
+            }
+            self.clear_unreadable(&blocks);
+            if self.repairs.is_about(&blocks) {
+                continue;
+            }
+            let freed: SegmentEpoch = self.segments.free(segment);
             self.repairs.forget_blocks(&blocks);
             released(&blocks);
             self.log.release(freed);

@@ -230,7 +230,7 @@ pub(super) fn collect(world: &mut World) {
     // Each pass leaves some blocks behind, so that no segment empties without collection.
     let mut first: u64 = KEPT;
     world.until("a lost block is moved", |world| {
-        first = (first + 2).min(BLOCKS - 512);
+        first = if first < BLOCKS - 512 { first + 2 } else { KEPT + 2 };
         let passes: Vec<Range<u64>> = vec![first - 2..first + 254, BLOCKS - 256..BLOCKS];
         world.write(&passes);
         world.cluster.run(Duration::from_millis(400));

@@ -273,8 +273,8 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
         let device: DeviceId = cluster.open(0, &spec);
         let strides = || (0..BLOCKS).step_by(STRIDE as usize);
         strides().for_each(|first| write(&mut cluster, device, first..first + STRIDE));
-        for first in strides() {
-            let place: u64 = place(&cluster, first);
+        let places: Vec<u64> = strides().map(|first| place(&cluster, first)).collect();
+        for &place in &places {
             match is_readable {
                 true => cluster.nodes[0].disk.flip(place),
                 false => cluster.nodes[0].disk.spoil(place),
@@ -297,7 +297,34 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
             .filter(|lba| !self::is_readable(&mut cluster, device, *lba))
             .count();
         assert_eq!(failing, if nodes == 1 { strides().count() } else { 0 });
+        // A start searches free segments, and would refuse the disk.
+        let disk = &cluster.nodes[0].disk;
+        let unreadable = places.iter().filter(|place| disk.read(**place, BLOCK_SIZE).is_err());
+        let kept: Vec<u64> = strides().map(|lba| place(&cluster, lba)).collect();
+        assert_eq!(unreadable.filter(|place| !kept.contains(place)).count(), 0, "{nodes}");
     }
+}
+
+#[test]
+fn collection_gives_up_no_block_while_the_whole_drive_fails_to_read() {
+    const COLD: u64 = 512;
+    let (mut cluster, _, device) = sole_replica();
+    // Each segment keeps a few live blocks.
+    let step = |cluster: &mut Cluster, number: u64| {
+        [(0, 100), (COLD + number, 1)].into_iter().all(|(first, blocks)| {
+            let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; blocks << 12].into());
+            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(50));
+            reply == Some(Ok(BlockReply::Done))
+        })
+    };
+    assert!((0..250).all(|number| step(&mut cluster, number)));
+    cluster.nodes[0].disk.read_errors_percent = 100;
+    let stalled: Option<u64> = (250..512).find(|number| !step(&mut cluster, *number));
+    let written: u64 = stalled.expect("writers never had to wait for collection");
+    cluster.nodes[0].disk.read_errors_percent = 0;
+    cluster.run(Duration::from_secs(20));
+    assert!((COLD..COLD + written).all(|lba| is_readable(&mut cluster, device, lba)));
+    assert!(step(&mut cluster, written));
 }
 
 #[test]

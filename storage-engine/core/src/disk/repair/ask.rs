@@ -244,6 +244,9 @@ impl Shared {
             result => {
                 block.is_damaged = true;
                 let (group, block, crc) = (job.group, block.block, block.crc);
+                if result.is_err() {
+                    self.repairs.healing.note_unreadable(block);
+                }
                 if job.consumer == Consumer::Listed {
                     // It was counted when it was found, perhaps before a restart.
                     self.repairs.known.damaged(group, block, self.now);

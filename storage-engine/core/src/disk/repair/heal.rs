@@ -1,6 +1,6 @@
 //! Writing found blocks back to their places; see the safety argument in [`super`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -17,6 +17,8 @@ pub const WRITE_BACKS_MAX: usize = 2;
 /// Write-backs that wait, for their frame to be vouched for or for the ones before: 16 MiB. What is beyond is repaired
 /// when it is read the next time.
 const WAITING_MAX: usize = 4096;
+/// Unreadable blocks that are remembered until their segments die. A scrub finds the others before a start would.
+const UNREADABLE_MAX: usize = 1 << 16;
 
 struct Heal {
     /// `None` for a block that is only cleared.
@@ -31,9 +33,17 @@ struct Heal {
 pub(super) struct Healing {
     waiting: VecDeque<Heal>,
     under_way: BTreeMap<IoId, Heal>,
+    /// Blocks whose reads have failed, and that nothing has written since.
+    unreadable: BTreeSet<u64>,
 }
 
 impl Healing {
+    pub(super) fn note_unreadable(&mut self, block: u64) {
+        if self.unreadable.len() < UNREADABLE_MAX {
+            self.unreadable.insert(block);
+        }
+    }
+
     pub(super) fn forget(&mut self, group: GroupId) {
         // What is under way ends by itself, and does no harm: a dropped group's blocks are not used for anything else.
         self.waiting.retain(|heal| heal.group != Some(group));
@@ -106,6 +116,17 @@ impl Shared {
         });
     }
 
+    /// Clears the unreadable blocks of a dead segment, which keeps it from becoming free meanwhile. A start reads free segments, and
+    /// refuses the disk for a read error in one.
+    pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) {
+        while self.repairs.healing.waiting.len() < WAITING_MAX
+            && let Some(&block) = self.repairs.healing.unreadable.range(blocks.clone()).next()
+        {
+            self.repairs.healing.unreadable.remove(&block);
+            self.clear_block(block);
+        }
+    }
+
     /// Starts the write-backs that may go now.
     pub(crate) fn write_heals(&mut self) {
         while let Some(heal) = self.repairs.healing.take_due(|block| self.log.is_vouched(block)) {
@@ -125,6 +146,7 @@ impl Shared {
         let Some(heal) = self.repairs.healing.under_way.remove(&io) else {
             return false;
         };
+        self.repairs.healing.unreadable.remove(&heal.block);
         if let Some(group) = heal.group {
             tracing::info!(%group, disk_block = heal.block, "a damaged block was repaired");
             self.repairs.known.healed(heal.block);

@@ -212,25 +212,18 @@ impl Segments {
         self.dead.insert(segment);
     }
 
-    /// Dead segments of which nobody reads or writes any more, with the epochs under which they may be begun anew.
-    pub(crate) fn take_retired(
-        &mut self,
-        oldest_under_way: Option<IoId>,
-        is_used: impl Fn(&Range<u64>) -> bool,
-    ) -> Vec<SegmentEpoch> {
+    /// Dead segments whose reads and write-backs from before their death have ended.
+    pub(crate) fn quiet_dead(&self, oldest_under_way: Option<IoId>) -> Vec<u32> {
         let is_quiet = |role| matches!(role, Role::Dead(last) if oldest_under_way.is_none_or(|oldest| last < oldest));
-        let buried: Vec<u32> = self
-            .dead()
-            .filter(|segment| is_quiet(self.role(*segment)) && !is_used(&self.blocks_of(*segment)))
-            .collect();
-        let mut freed = Vec::new();
-        for segment in buried {
-            self.set_role(segment, Role::Free);
-            self.dead.remove(&segment);
-            let epoch = self.epoch(segment) + 1;
-            freed.push(SegmentEpoch { segment, epoch });
-        }
-        freed
+        self.dead().filter(|segment| is_quiet(self.role(*segment))).collect()
+    }
+
+    /// Frees a dead segment that nobody uses any more. Returns the epoch under which it may be begun anew.
+    pub(crate) fn free(&mut self, segment: u32) -> SegmentEpoch {
+        self.set_role(segment, Role::Free);
+        self.dead.remove(&segment);
+        let epoch: u64 = self.epoch(segment) + 1;
+        SegmentEpoch { segment, epoch }
     }
 
     /// How many are dead and not free yet.

@@ -297,7 +297,10 @@ impl Collector {
         let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
         self.victim = match choice {
             Choice::Any => best(blocks, &is_left_alone).map(victim),
-            Choice::Retry(segment, patience) => Some(victim(segment).with_patience(patience)),
+            Choice::Retry(segment, patience) => {
+                let again: Victim = victim(segment);
+                Some(again.retried(patience, shared.random_below(blocks)))
+            }
             Choice::Fitting => {
                 let spare: u64 = available.saturating_sub(shared.ledger.collection_floor()) as u64;
                 let room: u64 = self.head.left(segments) + spare * blocks;
@@ -306,7 +309,7 @@ impl Collector {
             Choice::Wait => None,
         };
         if self.victim.is_none() {
-            self.look_again = now.after(LOOK_AGAIN * segments.count().div_ceil(LOOK_SEGMENTS));
+            self.look_again = now.after(LOOK_AGAIN * shared.segments.count().div_ceil(LOOK_SEGMENTS));
         }
     }
 
@@ -476,6 +479,7 @@ impl Collector {
         let Some(Victim {
             segment: Some(segment),
             is_damaged,
+            is_drive_reading,
             ..
         }) = self.victim.take()
         else {
@@ -487,7 +491,7 @@ impl Collector {
                 false if shared.discarded.has_leaked && shared.discarded.is_empty() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
-            return self.unfinished.note(shared, segment, obstacle);
+            return self.unfinished.note(shared, segment, obstacle, is_drive_reading);
         }
         shared.report(Report::Collected(CollectionReport {
             segments: 1,

@@ -7,6 +7,9 @@
 //!
 //! Writers wait meanwhile, so a block that no replica supplies gets less time ([`Patience`]). If the retries do not help, a new victim
 //! is taken only if all of it fits. So there is always a victim whose remainder can be moved.
+//!
+//! A read error may be the drive's, or its cable's, and pass. So each retry begins with a *control read* of a random block of the same
+//! segment, and an unreadable block is given up early only if it has failed in several retries in a row whose control reads succeeded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +29,9 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// A shortage within this time of one that lasted too long has the same cause, and is not waited out again.
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 /// Attempts without patience, after which a segment no longer keeps new victims back.
-const LAST_ATTEMPTS: u32 = 8;
-/// Unreadable blocks are given up early only up to this part of a segment, as a divisor. More point to the drive, not to the medium.
-const UNREADABLE_PART: u64 = 16;
+const LAST_ATTEMPTS: u32 = 16;
+/// Retries in a row with a successful control read, after which read errors are taken for the medium's.
+const CONTROLS_MIN: u32 = 4;
 
 /// Which blocks that no replica supplies are replaced by placeholders.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +58,8 @@ struct Attempt {
     obstacle: Obstacle,
     /// Since writers have waited for too long.
     late_count: u32,
+    /// How many of the last attempts in a row had a successful control read.
+    controls: u32,
 }
 
 /// What to collect next.
@@ -76,13 +81,19 @@ pub(super) struct Unfinished {
 }
 
 impl Unfinished {
-    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle) {
-        let before: u32 = self.segments.get(&segment).map_or(0, |own| own.late_count);
+    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, is_drive_reading: bool) {
+        let known: Option<&Attempt> = self.segments.get(&segment);
+        let (before, controls): (u32, u32) = known.map_or((0, 0), |own| (own.late_count, own.controls));
         let attempt: Attempt = Attempt {
             epoch: shared.segments.epoch(segment),
             at: shared.now,
             obstacle,
             late_count: if self.late_at.is_some() { before + 1 } else { 0 },
+            controls: if is_drive_reading {
+                controls.saturating_add(1)
+            } else {
+                0
+            },
         };
         self.segments.insert(segment, attempt);
     }
@@ -127,9 +138,7 @@ impl Unfinished {
             Some(_) => now.since(oldest.at) >= RETRY_AFTER,
             None => !oldest.is_recent(now),
         };
-        let are_few: bool =
-            u64::from(segments.live_in(segment)) <= shared.config.geometry.segment_blocks() / UNREADABLE_PART;
-        match (is_due, is_late && are_few) {
+        match (is_due, is_late && oldest.controls >= CONTROLS_MIN) {
             (false, _) => Choice::Wait,
             (true, false) => Choice::Retry(segment, Patience::ForReadErrors),
             (true, true) => Choice::Retry(segment, Patience::None),

@@ -77,6 +77,9 @@ pub(super) struct Victim {
     pub(super) batch_max: u64,
     pub(super) is_damaged: bool,
     patience: Patience,
+    /// The block of a retry's control read, until that has ended.
+    control: Option<u64>,
+    pub(super) is_drive_reading: bool,
 }
 
 impl Victim {
@@ -98,11 +101,19 @@ impl Victim {
             batch_max: MOVED_BLOCKS_MAX as u64,
             is_damaged: false,
             patience: Patience::Full,
+            control: None,
+            is_drive_reading: false,
         }
     }
 
-    pub(super) fn with_patience(self, patience: Patience) -> Self {
-        Self { patience, ..self }
+    /// A segment that is tried again, after a control read of its block at this place.
+    pub(super) fn retried(self, patience: Patience, place: u64) -> Self {
+        let control: Option<u64> = Some(self.at + place);
+        Self {
+            patience,
+            control,
+            ..self
+        }
     }
 
     /// Blocks of one volume that lie here and there, in the order of the disk. They are all there is to look at.
@@ -157,6 +168,9 @@ impl Victim {
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
     pub(super) fn next_reads(&mut self, shared: &Shared) -> Vec<DiskRun> {
+        if let Some(block) = self.control {
+            return vec![DiskRun::new(block, 1)];
+        }
         let blocks_max = Headroom::of(shared).read_blocks_max();
         if self.wanted.is_empty() {
             let is_empty = self.segment.is_none_or(|segment| shared.segments.live_in(segment) == 0);
@@ -199,6 +213,10 @@ impl Victim {
         block: u64,
         result: Result<Bytes, DiskFault>,
     ) {
+        if self.control.take().is_some() {
+            self.is_drive_reading = result.is_ok();
+            return;
+        }
         let is_looking = self.wanted.is_empty() && block == self.at;
         match result {
             Ok(bytes) => {
@@ -432,8 +450,8 @@ impl Victim {
             shared.note_placeholder(moving.group, moving.from);
         }
         let is_in_the_way: bool = match self.patience {
-            Patience::None => true,
-            Patience::ForReadErrors if data.is_some() => true,
+            Patience::None if self.is_drive_reading => true,
+            Patience::None | Patience::ForReadErrors if data.is_some() => true,
             _ => self.segment.is_some() && shared.is_beyond_hope(moving.from, data.is_some()),
         };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
