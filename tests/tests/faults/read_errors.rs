@@ -105,6 +105,22 @@ fn a_scrub_that_repairs_every_lost_block_succeeds() -> Result<()> {
 }
 
 #[test]
+fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        faulty.disk.spoil_for_good(0);
+        ok(cluster, &format!("disk scrub {} --rate 1GiB", cluster.disk_id(0)?))?;
+        wait::until("the copy is rewritten", PATIENCE, || {
+            ensure!(cluster.engines[0].log().contains("superblock is corrupt"));
+            Ok(())
+        })?;
+        faulty.disk.recover();
+        scrub_exits_with(cluster, 0)?;
+        ensure!(!cluster.engines[0].log().contains("superblock cannot be repaired"));
+        Ok(())
+    })
+}
+
+#[test]
 fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         // The first superblock, and the first anchor.

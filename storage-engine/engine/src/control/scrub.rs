@@ -76,7 +76,7 @@ fn summed(regions: &[api::Scrub]) -> Option<api::Scrub> {
             .reduce(add)
             .filter(|_| all().any(|region| region.running.is_some())),
         last: all().try_fold(api::ScrubPass::default(), |sum, region| Some(add(sum, region.last?))),
-        last_ended_s_ago: all().map(|region| region.last_ended_s_ago).min()?,
+        last_ended_s_ago: all().map(|region| region.last_ended_s_ago).max()?,
         next_in_s: all().map(|region| region.next_in_s).min()?,
         ..regions.first()?.clone()
     })
@@ -162,5 +162,20 @@ fn pass(report: &ScrubReport) -> api::ScrubPass {
         repaired: report.damage.repaired,
         unrepairable: report.damage.unrepairable,
         took_ms: u64::try_from(report.took.as_millis()).unwrap_or(u64::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_was_last_scrubbed_when_its_most_outdated_region_was() {
+        let region = |last_ended_s_ago: u64| api::Scrub {
+            last: Some(api::ScrubPass::default()),
+            last_ended_s_ago,
+            ..api::Scrub::default()
+        };
+        assert_eq!(summed(&[region(1), region(700)]).unwrap().last_ended_s_ago, 700);
     }
 }

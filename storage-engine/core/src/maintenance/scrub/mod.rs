@@ -86,6 +86,8 @@ enum Fitness {
     NotReplaced,
     /// Something that a start reads stays damaged, although it was rewritten.
     Unreadable,
+    /// It could not be rewritten, because its segment is one of the last free ones.
+    NotRewritten,
 }
 
 /// The scrubbing of one disk.
@@ -205,6 +207,9 @@ impl Scrub {
         if let Some(unused) = pass.unused.take() {
             let has_found: bool = unused.has_found || pass.corrupt_in_round > 0;
             return match has_found {
+                true if pass.rounds >= ROUNDS_MAX && unused.is_withheld => {
+                    self.end(shared, Fitness::NotRewritten, stopped);
+                }
                 true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
                 false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
                 _ => self.begin_round(shared, has_found),
@@ -292,7 +297,8 @@ impl Scrub {
         let unlisted: u64 = pass.lost_blocks.saturating_sub(shared.repairs.lost.blocks());
         report.damage.unrepairable -= unlisted.min(report.damage.repaired);
         let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
-        let unreadable: u64 = u64::from(fitness == Fitness::Unreadable && pass.corrupt_in_round == 0);
+        let is_unreadable: bool = matches!(fitness, Fitness::Unreadable | Fitness::NotRewritten);
+        let unreadable: u64 = u64::from(is_unreadable && pass.corrupt_in_round == 0);
         let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
         let superblocks: DamageCounts = self.superblocks.damage;
         report.damage.found += superblocks.found + unreadable + stopped;
@@ -304,8 +310,12 @@ impl Scrub {
             unrepairable = report.damage.unrepairable, took = ?report.took, "scrubbed"
         );
         self.last = Some((report, shared.now));
-        let is_startable: bool = fitness != Fitness::Unreadable && superblocks.unrepairable == 0;
-        shared.report(Report::Startable(is_startable));
+        let has_failed: Option<bool> = match fitness {
+            Fitness::Fit => Some(false),
+            Fitness::Unreadable => Some(true),
+            Fitness::NotReplaced | Fitness::NotRewritten => None,
+        };
+        self.superblocks.conclude(shared, has_failed);
         shared.report(Report::Scrubbed {
             blocks: 0,
             is_over: true,

@@ -2,7 +2,8 @@
 //!
 //! Partitioning tools erase exactly the two ends of a device, and nothing reads them again before the next start. So they are checked
 //! every few minutes, and not only by each pass. A copy is never written blindly: not over a valid superblock of another disk or of a
-//! later generation, and not beyond the end of a device that has shrunk. A rewritten copy is read back.
+//! later generation, and not beyond the end of a device that has shrunk. A rewritten copy is read back, and given some
+//! seconds if that fails: a cable may be at fault. Each check replaces the verdict of the one before.
 
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ use crate::event::{DamageCounts, DiskFault, Effect, IoId, Report};
 use crate::time::Timestamp;
 
 const EVERY: Duration = Duration::from_secs(300);
+/// A copy is written so often, with this pause, before the drive is said not to keep it.
+const WRITES_MAX: u32 = 4;
+const PAUSE: Duration = Duration::from_secs(3);
 
 /// See the module. Of a disk with several regions, the first one's core does this.
 pub(crate) struct SuperblockScrub {
@@ -23,8 +27,14 @@ pub(crate) struct SuperblockScrub {
     /// The offsets that this check has yet to read or write. The last is under way.
     left: Vec<u64>,
     write: Option<IoId>,
-    /// The copy that is being read was just rewritten.
-    is_reading_back: bool,
+    /// How often the copy that is being checked was rewritten.
+    writes: u32,
+    /// When it is written again.
+    resumes: Option<Timestamp>,
+    /// Whether this check, or the last, has met a copy that cannot be repaired.
+    has_failed: bool,
+    /// Whether the last pass has met another structure that cannot be.
+    has_pass_failed: bool,
     /// Corrupt copies since the last pass began.
     pub(super) damage: DamageCounts,
 }
@@ -36,7 +46,10 @@ impl SuperblockScrub {
             due: now.after(EVERY),
             left: Vec::new(),
             write: None,
-            is_reading_back: false,
+            writes: 0,
+            resumes: None,
+            has_failed: false,
+            has_pass_failed: false,
             damage: DamageCounts::default(),
         }
     }
@@ -49,12 +62,22 @@ impl SuperblockScrub {
         if shared.now >= self.due {
             self.begin(shared);
         }
+        if self.resumes.take_if(|at| shared.now >= *at).is_some() {
+            self.rewrite(shared);
+        }
+    }
+
+    /// Reports the disk's fitness for a start, with what a pass has found out about the other structures.
+    pub(super) fn conclude(&mut self, shared: &mut Shared, has_pass_failed: Option<bool>) {
+        self.has_pass_failed = has_pass_failed.unwrap_or(self.has_pass_failed);
+        shared.report(Report::Startable(!self.has_failed && !self.has_pass_failed));
     }
 
     pub(super) fn begin(&mut self, shared: &mut Shared) {
         self.due = shared.now.after(EVERY);
         if let Some(own) = self.superblock.filter(|_| !self.is_busy()) {
             self.left = vec![second_copy_offset(own.device_size), 0];
+            self.has_failed = false;
             shared.read(0, BLOCK_SIZE, ReadPurpose::Superblock);
         }
     }
@@ -64,14 +87,14 @@ impl SuperblockScrub {
             return;
         };
         let found: Option<Superblock> = result.as_ref().ok().and_then(|bytes| Superblock::decode(bytes).ok());
-        let was_rewritten: bool = std::mem::take(&mut self.is_reading_back);
+        let was_rewritten: bool = self.writes > 0;
         if found == Some(own) {
             self.damage.repaired += u64::from(was_rewritten);
             return self.go_on(shared);
         }
         self.damage.found += u64::from(!was_rewritten);
         let is_foreign: bool = found.is_some_and(|other| other.disk != own.disk || other.generation > own.generation);
-        if was_rewritten || is_foreign || matches!(result, Err(DiskFault::Short { .. })) {
+        if self.writes >= WRITES_MAX || is_foreign || matches!(result, Err(DiskFault::Short { .. })) {
             let why: &str = if was_rewritten {
                 "the drive does not keep it"
             } else {
@@ -79,10 +102,22 @@ impl SuperblockScrub {
             };
             tracing::error!(disk = %own.disk, offset, why, "a copy of the superblock cannot be repaired: replace the disk before its engine restarts");
             self.damage.unrepairable += 1;
-            shared.report(Report::Startable(false));
+            self.has_failed = true;
             return self.go_on(shared);
         }
-        tracing::warn!(disk = %own.disk, offset, "a copy of the superblock is corrupt: rewriting it");
+        if was_rewritten {
+            self.resumes = Some(shared.now.after(PAUSE));
+        } else {
+            tracing::warn!(disk = %own.disk, offset, "a copy of the superblock is corrupt: rewriting it");
+            self.rewrite(shared);
+        }
+    }
+
+    fn rewrite(&mut self, shared: &mut Shared) {
+        let Some((own, &offset)) = self.superblock.zip(self.left.last()) else {
+            return;
+        };
+        self.writes += 1;
         let (io, buffers): (IoId, Vec<Bytes>) = (shared.io.next(), vec![own.encode()]);
         shared.effects.push(Effect::Write { io, offset, buffers });
         self.write = Some(io);
@@ -93,15 +128,16 @@ impl SuperblockScrub {
         if self.write.take_if(|own| *own == io).is_some()
             && let Some(offset) = self.left.last()
         {
-            self.is_reading_back = true;
             shared.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock);
         }
     }
 
     fn go_on(&mut self, shared: &mut Shared) {
         self.left.pop();
-        if let Some(offset) = self.left.last() {
-            shared.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock);
+        self.writes = 0;
+        match self.left.last() {
+            Some(offset) => shared.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock),
+            None => self.conclude(shared, None),
         }
     }
 }

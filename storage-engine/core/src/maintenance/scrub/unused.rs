@@ -53,6 +53,8 @@ pub(super) struct UnusedScrub {
     probed: BTreeSet<u64>,
     /// A block has failed twice on its own.
     pub(super) has_found: bool,
+    /// Such a block is in a free segment that cannot be spared now.
+    pub(super) is_withheld: bool,
 }
 
 impl UnusedScrub {
@@ -66,6 +68,7 @@ impl UnusedScrub {
             reads: VecDeque::new(),
             probed: BTreeSet::new(),
             has_found: false,
+            is_withheld: false,
         };
         if mutated!(shared.seeded, ScrubSkipsUnused) {
             return scrub;
@@ -111,6 +114,8 @@ impl UnusedScrub {
             (Err(fault), Purpose::Probe(_)) => {
                 self.has_found = true;
                 replace(shared, range.offset, fault);
+                let segment: u32 = shared.segments.segment_of(range.offset / BLOCK_BYTES);
+                self.is_withheld |= shared.segments.role(segment) == Role::Free;
             }
             (Err(_), Purpose::Recovery(_) | Purpose::NextSegment) => {
                 let offsets = (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize);
