@@ -29,8 +29,9 @@ pub const ROLLOUT: &str = "cairn.storage/rollout";
 pub const COPY: &str = "cairn.storage/copy";
 /// Names the copy that a volume has left. It outweighs [`COPY`], which a paused worker may still set.
 pub const COPY_LEFT: &str = "cairn.storage/copy-left";
-/// The generation that a salvage began from a replica which a copy's worker had fenced. That replica may hold half a round.
-pub const COPY_SALVAGED: &str = "cairn.storage/copy-salvaged";
+/// Followed by the generation that a salvage began from a replica which a copy's worker had fenced. That replica may hold half a round.
+/// A worker removes the label once the volume is whole.
+pub const COPY_SALVAGED: &str = "cairn.storage/copy-salvaged.";
 /// `SECONDS,UNIX_TIME`: the engines fence the volume unless the value changes within so many seconds.
 pub const COPY_LEASE: &str = "cairn.storage/copy-lease";
 /// The value of [`COPY_LEASE`] when a worker last found that its cluster is not the primary. It fences and unfences nothing.

@@ -76,6 +76,7 @@ pub use command::{
     Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand, Sleep,
     SnapshotCommand, Source, TenancyCommand,
 };
+pub use commands::policy::LABELS_MAX;
 pub use decide::decide;
 pub use former::{Fate, FormerNode};
 pub use group::Group;

@@ -11,7 +11,8 @@ use crate::policy::PolicyChange;
 use crate::records::VolumeRecord;
 
 /// Every engine keeps all labels of all volumes in memory.
-const LABELS_MAX: usize = 16;
+/// The labels of one volume, including those that Cairn sets.
+pub const LABELS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 63;
 const VALUE_BYTES_MAX: usize = 255;
 

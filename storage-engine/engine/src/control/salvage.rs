@@ -50,6 +50,7 @@ pub(super) async fn volume(
         done: request.confirmed,
     };
     rules::check(engine, rules::SALVAGE).await?;
+    salvaged_copy::admit(volume)?;
     if !request.confirmed {
         return Ok(reply);
     }

@@ -3,12 +3,13 @@
 //! Only the survivor's holder shows that, and the next fence replaces it. The label is set before the survivor serves, so that no worker
 //! comes in between, and is removed once the survivor has applied its log and turns out not to be held by a worker.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::client::{ClientId, is_standby};
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED};
-use cairn_catalogue::{Catalogue, MaintenanceCommand, PolicyChange, VolumeRecord};
+use cairn_catalogue::{Catalogue, LABELS_MAX, MaintenanceCommand, PolicyChange, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
 
@@ -20,20 +21,45 @@ pub(super) fn is_worker(holder: NodeId) -> bool {
     is_standby(holder) && holder != ClientId::EXPIRED_LEASE.to_holder()
 }
 
+fn was_copied(volume: &VolumeRecord) -> bool {
+    [COPY, COPY_LEFT]
+        .iter()
+        .any(|key| volume.policy.labels.contains_key(*key))
+}
+
+/// The change that removes the labels of earlier salvages.
+fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
+    let keys = volume.policy.labels.keys().filter(|key| key.starts_with(COPY_SALVAGED));
+    keys.map(|key| (key.clone(), String::new())).collect()
+}
+
+/// Refuses a salvage that could not be labelled. Workers would take half a round for the volume's own content.
+pub(super) fn admit(volume: &VolumeRecord) -> Result<(), Status> {
+    if was_copied(volume) && volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX {
+        return Err(Status::failed_precondition(format!(
+            "volume '{0}' has {LABELS_MAX} labels, which is the limit, and its salvage needs one for its copy: remove one with `cairn volume set {0} --label KEY=`",
+            volume.name
+        )));
+    }
+    Ok(())
+}
+
 /// Labels a volume that is in a copy, or has been, with the generation that its salvage begins.
 pub(super) async fn suspect(engine: &Engine, group: GroupId) -> Result<(), Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let was_copied = |own: &&VolumeRecord| [COPY, COPY_LEFT].iter().any(|key| own.policy.labels.contains_key(*key));
-    match catalogue.volumes.get(&group).filter(was_copied) {
-        Some(volume) => label(engine, group, volume.member_changes.generation().to_string()).await,
-        None => Ok(()),
-    }
+    let Some(volume) = catalogue.volumes.get(&group).filter(|own| was_copied(own)) else {
+        return Ok(());
+    };
+    let mut labels: BTreeMap<String, String> = clearing(volume);
+    let generation: u8 = volume.member_changes.generation();
+    labels.insert(format!("{COPY_SALVAGED}{generation}"), "unchecked".to_owned());
+    label(engine, group, labels).await
 }
 
 pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivor: Member) -> Result<(), Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let volume: Option<&VolumeRecord> = catalogue.volumes.get(&group);
-    if volume.is_none_or(|own| !own.policy.labels.contains_key(COPY_SALVAGED)) {
+    let labels: BTreeMap<String, String> = catalogue.volumes.get(&group).map(clearing).unwrap_or_default();
+    if labels.is_empty() {
         return Ok(());
     }
     let seen: Survey = survey::survey_group(engine, &catalogue, group, &[survivor.node].into()).await;
@@ -42,18 +68,25 @@ pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivo
     if holder.parse().is_ok_and(is_worker) {
         return Ok(());
     }
-    label(engine, group, String::new()).await
+    label(engine, group, labels).await
 }
 
-/// A volume that takes no label is salvaged all the same.
-async fn label(engine: &Engine, group: GroupId, value: String) -> Result<(), Status> {
+/// A deleted volume takes no label, and is salvaged all the same.
+async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>) -> Result<(), Status> {
     let change: PolicyChange = PolicyChange {
-        labels: [(COPY_SALVAGED.to_owned(), value)].into(),
+        labels,
         ..PolicyChange::default()
     };
     let command: MaintenanceCommand = MaintenanceCommand::SetPolicy { group, change };
     match engine.meta.execute(&command.into()).await.map_err(Status::from) {
-        Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => return Err(status),
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::Unavailable | Code::DeadlineExceeded | Code::InvalidArgument
+            ) =>
+        {
+            return Err(status);
+        }
         Err(status) => tracing::warn!(%group, %status, "a salvage is not noted for the volume's copy"),
         Ok(_) => {}
     }

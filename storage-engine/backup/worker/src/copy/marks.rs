@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use cairn_api::labels::{COPY, COPY_LEFT};
 use cairn_backup_core::copy::{Holding, Mark};
 
-/// The generation of a salvaged volume, once it is known to hold no half round.
-pub(super) const WHOLE_IN: &str = "cairn.storage/copy-whole-in";
 const PREFIX: &str = "cairn.storage/copy.";
 const OWN: &str = "own";
 const NO_ROUND: &str = "no-round";

@@ -15,7 +15,7 @@ use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
 use tonic::{Code, Status};
 
-use super::marks::{self, Labels, WHOLE_IN};
+use super::marks::{self, Labels};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
@@ -188,12 +188,13 @@ impl Site for ClusterSite {
 
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
         let found: api::Volume = self.cluster.volume(volume)?;
-        let names_it = |key: &str| found.labels.get(key) == Some(&found.generation.to_string());
-        Ok((names_it(COPY_SALVAGED) && !names_it(WHOLE_IN)).then_some(found.generation))
+        let key: String = format!("{COPY_SALVAGED}{}", found.generation);
+        Ok(found.labels.contains_key(&key).then_some(found.generation))
     }
 
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
-        self.cluster.label(volume, [(WHOLE_IN, generation.to_string())])
+        self.cluster
+            .label(volume, [(format!("{COPY_SALVAGED}{generation}"), "")])
     }
 
     fn shape(&self, volume: &str) -> Result<Shape> {
