@@ -1,7 +1,8 @@
 //! Runs the `console` blocks of a page in order, and checks the outputs that they show.
 //!
-//! A command must succeed, unless its shown output has a line `error: ...`; then it must fail. A query is polled until its output
-//! matches. Other commands run once, so their excerpts must omit state that is still changing, such as a new volume's health.
+//! A command must succeed, unless its shown output has a line `error: ...` or an error of `cairn-engine`; then it must fail. A query is
+//! polled until its output matches. Other commands run once, so their excerpts must omit state that is still changing, such as a new
+//! volume's health.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,15 +21,17 @@ use crate::transcript::{self, Step};
 const UPDATE_VARIABLE: &str = "CAIRN_UPDATE";
 /// How long an update polls a query before it accepts a different output.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Words that mark a command as a query, which changes nothing.
-const QUERIES: [&str; 8] = [
+/// Words that mark a command as a query, which can be repeated without further effect.
+const QUERIES: [&str; 10] = [
     "--dry-run",
     "audit",
     "explain",
     "list",
     "pools",
+    "rebuilds",
     "show",
     "status",
+    "usage",
     "what-if",
 ];
 
@@ -166,6 +169,9 @@ impl Example {
 }
 
 fn has_expected_status(step: &Step, ran: &Ran) -> bool {
-    let shows_error: bool = step.output.iter().any(|line| line.starts_with("error:"));
+    let shows_error: bool = step
+        .output
+        .iter()
+        .any(|line| line.starts_with("error:") || (line.starts_with("cairn-engine:") && !line.ends_with(" is valid")));
     ran.code.is_some_and(|code| (code != 0) == shows_error)
 }

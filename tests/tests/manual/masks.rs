@@ -1,16 +1,17 @@
 //! Masks the values that differ between two runs of a command, and normalises column widths.
 
 const MASK: &str = "*";
-/// Table columns that depend on elections, generated ids or the timing of background work.
-const COLUMNS: [&str; 6] = ["CLUSTER", "FREE", "ID", "LEADER", "REPLICA", "VOLUME ID"];
+/// Table columns that depend on generated ids or the timing of background work.
+const COLUMNS: [&str; 7] = ["CLUSTER", "FREE", "ID", "LEFT", "REPLICA", "REQUESTS", "VOLUME ID"];
 /// Prefixes of generated names and numbers, which consist of hexadecimal digits, dots and hyphens.
-const PREFIXES: [&str; 10] = [
+const PREFIXES: [&str; 11] = [
     "(id:",
     "(number ",
     "@asleep.",
     "@diverged-",
     "before-revert-",
     "Digest: ",
+    "Engine node-",
     "cairn:data.",
     "epoch ",
     "generation ",
@@ -18,6 +19,8 @@ const PREFIXES: [&str; 10] = [
 ];
 /// UUIDs, dates and times of day. `x` is a hexadecimal digit.
 const SHAPES: [&str; 3] = ["xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", "xxxx-xx-xx", "xx:xx:xx"];
+/// In a line with one of these phrases, every word with a digit is a measurement or a token.
+const PHRASES: [&str; 4] = ["% full", "--token", "expires in", "hours metered"];
 
 /// Returns one masked line for each line of an output.
 pub(crate) fn mask(lines: &[String]) -> Vec<String> {
@@ -37,7 +40,7 @@ pub(crate) fn mask(lines: &[String]) -> Vec<String> {
         } else if cells.len() == header.len() {
             mask_columns(&header, &mut cells);
         }
-        masked.push(mask_ages(&mask_ids(&cells.join(" "))));
+        masked.push(mask_ages(&mask_ids(&mask_figures(&cells.join(" ")))));
     }
     masked
 }
@@ -45,11 +48,30 @@ pub(crate) fn mask(lines: &[String]) -> Vec<String> {
 fn mask_columns(header: &[&str], cells: &mut [&str]) {
     // No election decides the leader of a single replica.
     let is_single: bool = header.iter().zip(&*cells).any(|pair| pair == (&"REPLICAS", &"1"));
+    // A disk's used space includes metadata, and varies with its free space. A tenant's does not.
+    let is_disk: bool = header.contains(&"FREE");
     for (title, cell) in header.iter().zip(cells) {
-        if COLUMNS.contains(title) && !(is_single && *title == "LEADER") {
+        let is_volatile: bool = match *title {
+            "LEADER" => !is_single,
+            "USED" => is_disk,
+            _ => COLUMNS.contains(title),
+        };
+        if is_volatile {
             *cell = MASK;
         }
     }
+}
+
+fn mask_figures(line: &str) -> String {
+    if !PHRASES.iter().any(|phrase| line.contains(phrase)) {
+        return line.to_owned();
+    }
+    let has_digit = |word: &str| word.bytes().any(|byte| byte.is_ascii_digit());
+    let words: Vec<&str> = line
+        .split(' ')
+        .map(|word| if has_digit(word) { MASK } else { word })
+        .collect();
+    words.join(" ")
 }
 
 fn mask_ids(mut rest: &str) -> String {
@@ -106,6 +128,10 @@ fn only_volatile_values_are_masked() {
         ("REPLICAS  LEADER\n1  a", "REPLICAS  LEADER\n1  b", false),
         ("every 60s or so", "every 30s or so", false),
         ("2 MiB", "3 MiB", false),
+        ("USED  FREE\n2 MiB  8 MiB", "USED  FREE\n3 MiB  7 MiB", true),
+        ("USED  LIMIT\n2 MiB  8 MiB", "USED  LIMIT\n3 MiB  8 MiB", false),
+        ("node a is 91 % full", "node a is 92 % full", true),
+        ("node a is 92 % full", "node b is 92 % full", false),
     ] {
         assert_eq!(masked(left) == masked(right), is_equal, "{left}");
     }
