@@ -158,13 +158,14 @@ mod tests {
     use super::*;
 
     /// The tests that follow pages in every landing.
-    const READERS: [&str; 8] = [
+    const READERS: [&str; 9] = [
         "tests/kubernetes/src/scenarios/getting_started.rs",
         "tests/kubernetes/src/scenarios/installation.rs",
         "tests/kubernetes/src/scenarios/removal.rs",
         "tests/kubernetes/src/scenarios/restores.rs",
         "tests/tests/faults/salvage.rs",
         "tests/tests/manual/local.rs",
+        "tests/tests/manual/nodes.rs",
         "tests/tests/manual/standalone.rs",
         "xtask/release/src/deb/mod.rs",
     ];

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::net::Fabric;
+use cairn_tests::wait;
 use serde_json::Value;
 
 use crate::example;
-use crate::machine::Machine;
+use crate::machine::{Machine, PATIENCE};
 use crate::site::Site;
 
 #[test]
@@ -28,6 +29,7 @@ fn examples_on_nodes_print_what_their_pages_show() -> Result<()> {
     site.machine.run("truncate -s 128M /var/lib/cairn/a-new.img")?;
     example::run("operations/replace-disk.md", &site.machine)?;
     replica_count(&site)?;
+    troubleshooting(&mut site)?;
     shutdown(&mut site)?;
     addresses(&mut site)?;
     site.stop();
@@ -36,6 +38,10 @@ fn examples_on_nodes_print_what_their_pages_show() -> Result<()> {
         site.machine.run("cksum <data.img")? == written,
         "the exported image differs"
     );
+    salvage(&mut site)?;
+    ensure!(site.checksum("data")? == written, "the salvaged volume differs");
+    rebuild(&mut site)?;
+    drop(site);
     Ok(fs::remove_dir_all(dir)?)
 }
 
@@ -66,6 +72,19 @@ fn replica_count(site: &Site) -> Result<()> {
     machine.run("cairn node return b").map(drop)
 }
 
+fn troubleshooting(site: &mut Site) -> Result<()> {
+    site.stop_node(2);
+    site.machine.run("sed -i '1i lost_after = 600' /etc/cairn/c.toml")?;
+    example::follow("operations/troubleshooting.md", |page| {
+        page.run_through("--check", &site.machine)?;
+        site.machine
+            .run("sed -i s/lost_after/lost_after_s/ /etc/cairn/c.toml")?;
+        page.run_through("--check", &site.machine)?;
+        site.start(2)?;
+        page.run_rest(&site.machine)
+    })
+}
+
 fn shutdown(site: &mut Site) -> Result<()> {
     example::follow("operations/shutdown.md", |page| {
         page.run_section("Shut down", &site.machine)?;
@@ -84,9 +103,37 @@ fn addresses(site: &mut Site) -> Result<()> {
         site.start(2)?;
         page.run_section("One machine, without Kubernetes", &site.machine)?;
         site.stop();
-        site.hosts = ["127.0.2.1", "127.0.2.2", "127.0.2.3"];
+        site.hosts = ["127.0.2.1", "127.0.2.2", "127.0.2.3", "127.0.2.4"];
         site.settings = "control.seeds = ['127.0.2.1:7400', '127.0.2.2:7410', '127.0.2.3:7420']";
         (0..3).try_for_each(|node| site.start(node))?;
         page.run_rest(&site.machine)
     })
+}
+
+/// Begins with all engines stopped. Only `c` returns, and new nodes take the places of `a` and `b`.
+fn salvage(site: &mut Site) -> Result<()> {
+    site.settings = "";
+    site.start(2)?;
+    example::follow("operations/disaster-recovery.md", |page| {
+        page.run_through("volume list", &site.machine)?;
+        // `cluster add` counts a removed node until the cluster has forgotten it.
+        wait::until("the lost nodes are forgotten", PATIENCE, || {
+            let status: String = site.machine.run("cairn cluster status --engine 127.0.2.3:7420")?;
+            ensure!(!site.hosts[..2].iter().any(|host| status.contains(host)), "{status}");
+            Ok(())
+        })?;
+        site.install(0)?;
+        site.install(1)?;
+        page.run_section("Example: salvage from the last of three nodes", &site.machine)
+    })?;
+    site.machine.assign("export CAIRN_ENGINE=127.0.2.1");
+    Ok(())
+}
+
+fn rebuild(site: &mut Site) -> Result<()> {
+    // A pause does not hold back a volume with at most 4 MiB of data.
+    site.write("data", 8)?;
+    site.stop_node(2);
+    site.install(3)?;
+    example::run("operations/rebuild.md", &site.machine)
 }

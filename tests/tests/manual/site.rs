@@ -1,4 +1,4 @@
-//! A cluster of up to three engines on one machine, with the names and ports of `cairn dev`.
+//! A cluster of up to four engines on one machine, with the names and ports of `cairn dev`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use cairn_tests::wait;
 use crate::machine::{Daemon, Machine, PATIENCE};
 
 /// Each node's name and zone.
-const NODES: [(&str, &str); 3] = [("a", "east"), ("b", "east"), ("c", "west")];
+const NODES: [(&str, &str); 4] = [("a", "east"), ("b", "east"), ("c", "west"), ("d", "west")];
 
 pub(crate) struct Site {
     pub(crate) machine: Machine,
-    engines: [Option<Daemon>; 3],
+    engines: [Option<Daemon>; NODES.len()],
     /// The address at which each engine listens from its next start.
-    pub(crate) hosts: [&'static str; 3],
+    pub(crate) hosts: [&'static str; NODES.len()],
     /// TOML lines with dotted keys, which each engine reads at its next start.
     pub(crate) settings: &'static str,
 }
@@ -24,20 +24,25 @@ impl Site {
     pub(crate) fn new(machine: Machine, nodes: usize, settings: &'static str) -> Result<Self> {
         let mut site: Self = Self {
             machine,
-            engines: [None, None, None],
-            hosts: ["127.0.0.1"; 3],
+            engines: [const { None }; NODES.len()],
+            hosts: ["127.0.0.1"; NODES.len()],
             settings,
         };
-        for (node, (name, _)) in NODES.iter().enumerate().take(nodes) {
-            site.machine
-                .run(&format!("cairn disk format /var/lib/cairn/{name}.img --size 64MiB"))?;
-            site.start(node)?;
-        }
+        (0..nodes).try_for_each(|node| site.install(node))?;
         let addresses: Vec<String> = (0..nodes).map(|node| format!("127.0.0.1:74{node}0")).collect();
         site.machine
             .run(&format!("cairn cluster init --engine {}", addresses.join(",")))?;
         site.machine.wait_until_healthy()?;
         Ok(site)
+    }
+
+    /// Starts a stopped or new node with an empty disk and data directory.
+    pub(crate) fn install(&mut self, node: usize) -> Result<()> {
+        let path: String = format!("/var/lib/cairn/{}", NODES[node].0);
+        self.machine.run(&format!(
+            "rm -rf {path} {path}.img; cairn disk format {path}.img --size 64MiB"
+        ))?;
+        self.start(node)
     }
 
     /// Starts or restarts an engine.
@@ -64,7 +69,11 @@ impl Site {
     }
 
     pub(crate) fn stop(&mut self) {
-        self.engines = [None, None, None];
+        self.engines.fill_with(|| None);
+    }
+
+    pub(crate) fn stop_node(&mut self, node: usize) {
+        self.engines[node] = None;
     }
 
     /// Creates a volume of 16 MiB with one replica and 2 MiB of data.
@@ -76,8 +85,9 @@ impl Site {
 
     /// Overwrites the start of a volume with random data.
     pub(crate) fn write(&self, volume: &str, mebibytes: u32) -> Result<()> {
+        let host: &str = self.hosts[0];
         let line: String =
-            format!("head -c {mebibytes}M /dev/urandom >random; nbdcopy -C1 random nbd://127.0.0.1:7403/{volume}");
+            format!("head -c {mebibytes}M /dev/urandom >random; nbdcopy -C1 random nbd://{host}:7403/{volume}");
         self.machine.run(&line)?;
         self.machine.wait_until_detached(volume)
     }
@@ -85,7 +95,8 @@ impl Site {
     /// Returns the checksum of an export's content.
     pub(crate) fn checksum(&self, export: &str) -> Result<String> {
         self.machine.run(&format!(
-            "nbdcopy -C1 nbd://127.0.0.1:7403/{export},access=read content; cksum <content"
+            "nbdcopy -C1 nbd://{}:7403/{export},access=read content; cksum <content",
+            self.hosts[0]
         ))
     }
 
