@@ -20,6 +20,7 @@ fn examples_on_volumes_print_what_their_pages_show() -> Result<()> {
     let machine: Machine = Machine::new("primary", &dir, fabric.namespace(0))?;
     add_master_key(&machine, 1)?;
     let site: Site = Site::new(machine, 1, SETTINGS)?;
+    usage(&site)?;
     site.create("data")?;
     revert(&site)?;
     backups(&site)?;
@@ -29,8 +30,18 @@ fn examples_on_volumes_print_what_their_pages_show() -> Result<()> {
     site.create("wal")?;
     example::run("operations/bin.md", &site.machine)?;
     example::run("operations/monitoring.md", &site.machine)?;
-    copies(&site, Machine::new("standby", &dir, fabric.namespace(1))?)?;
+    // On a busy machine, a write to a nearly full disk can wait long for garbage collection.
+    let mut second: Site = Site::new(
+        Machine::new("standby", &dir, fabric.namespace(1))?,
+        1,
+        "full_wait_s = 180",
+    )?;
+    copies(&site, &second)?;
     drop(site);
+    second.delete(&["data", "wal"])?;
+    full_disk(&second)?;
+    certificates(&mut second)?;
+    drop(second);
     Ok(fs::remove_dir_all(dir)?)
 }
 
@@ -41,6 +52,24 @@ fn add_master_key(machine: &Machine, version: u32) -> Result<()> {
             "umask 077; echo main {version} {key} >>/etc/cairn/master-keys"
         ))
         .map(drop)
+}
+
+/// Runs first, because a report includes deleted volumes.
+fn usage(site: &Site) -> Result<()> {
+    let machine: &Machine = &site.machine;
+    for (tenant, requests) in [("blog", 8), ("shop", 16)] {
+        machine.run(&format!(
+            "cairn volume create {tenant} --size 32MiB --replicas 1 --tenant {tenant}"
+        ))?;
+        let reads: String = "-c 'read 0 32M' ".repeat(requests);
+        machine.run(&format!("qemu-io -r -f raw {reads} nbd://127.0.0.1:7403/{tenant}"))?;
+    }
+    fs::write(
+        machine.home.join("prices.csv"),
+        "resource,price\nprovisioned,0.04\ntransferred,0.08\n",
+    )?;
+    example::run("operations/usage.md", machine)?;
+    site.delete(&["blog", "shop"])
 }
 
 fn revert(site: &Site) -> Result<()> {
@@ -101,8 +130,7 @@ fn cold_data(site: &Site) -> Result<()> {
     site.delete(&["archive"])
 }
 
-fn copies(first: &Site, machine: Machine) -> Result<()> {
-    let second: Site = Site::new(machine, 1, "")?;
+fn copies(first: &Site, second: &Site) -> Result<()> {
     second.machine.run(&format!(
         "cairn backup target add vault dir '{0}/var/lib/backups' --recovery-key-file '{0}/vault.key'",
         first.machine.home.display()
@@ -122,5 +150,26 @@ fn copies(first: &Site, machine: Machine) -> Result<()> {
         page.run_through("--force", &first.machine)?;
         first.machine.run("cairn copy run vault/shop --once")?;
         page.run_rest(&second.machine)
+    })
+}
+
+fn full_disk(site: &Site) -> Result<()> {
+    site.machine.run("cairn volume create data --size 16MiB --replicas 1")?;
+    site.write("data", 16)?;
+    site.machine.run("cairn snapshot create data --name monday")?;
+    site.write("data", 15)?;
+    example::run("operations/full-disks.md", &site.machine)
+}
+
+fn certificates(site: &mut Site) -> Result<()> {
+    example::follow("operations/certificates.md", |page| {
+        page.run_through("administrator/alice", &site.machine)?;
+        site.settings = "tls.certificate = '/etc/cairn/tls/certificate.pem'\ntls.key = '/etc/cairn/tls/key.pem'\n\
+                         tls.authority = '/etc/cairn/tls/authority.pem'";
+        site.start(0)?;
+        page.run_section("Manage certificates yourself", &site.machine)?;
+        site.machine
+            .run("cairn authority issue engine/a --authority cairn-authority --to /etc/cairn/tls --days 5")?;
+        page.run_rest(&site.machine)
     })
 }
