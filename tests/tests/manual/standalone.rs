@@ -105,17 +105,20 @@ impl Node {
     }
 }
 
+/// Runs a command that prints a join token, and returns the token.
+fn create_token(machine: &Machine, line: &str) -> Result<String> {
+    let printed: String = machine.run(line)?;
+    let longest: Option<&str> = printed.split_whitespace().max_by_key(|word| word.len());
+    Ok(longest.context("no token")?.to_owned())
+}
+
 /// Leaves the administrator logged in on `desk`.
 fn install(nodes: &mut [Node], desk: &Machine) -> Result<()> {
     let addresses: String = Vec::from_iter(nodes.iter().map(|node| node.address.as_str())).join(",");
     let (first, others): (&mut Node, &mut [Node]) = nodes.split_first_mut().context("no nodes")?;
     let (tokens, own): (Vec<String>, String) = STANDALONE.follow("2. Start the first engine", |page| {
         first.enable(page)?;
-        let token = |line: &str| -> Result<String> {
-            let printed: String = first.machine.run(line)?;
-            let longest: Option<&str> = printed.split_whitespace().max_by_key(|word| word.len());
-            Ok(longest.context("no token")?.to_owned())
-        };
+        let token = |line: &str| create_token(&first.machine, line);
         let line: String = page.command("engine/node-b")?;
         let tokens: Result<Vec<String>> = others
             .iter()
@@ -146,6 +149,16 @@ fn roll_back(node: &mut Node, desk: &Machine) -> Result<()> {
     })
 }
 
+fn access_control(desk: &Machine, mut laptop: Machine) -> Result<()> {
+    // A page does not hand its outputs to the test, so the viewer gets a second token.
+    let token: String = create_token(desk, "cairn authority token viewer/bob")?;
+    laptop.assign(&format!("TOKEN='{token}'"));
+    example::follow("operations/access-control.md", |page| {
+        page.run_through("authority token", desk)?;
+        page.run_rest(&laptop)
+    })
+}
+
 #[test]
 fn three_machines_are_installed_upgraded_and_wiped() -> Result<()> {
     let (dir, fabric): (PathBuf, Fabric) = (scratch_dir("standalone")?, Fabric::new(4)?);
@@ -163,6 +176,7 @@ fn three_machines_are_installed_upgraded_and_wiped() -> Result<()> {
     nodes[0]
         .machine
         .run(&format!("head -c 4M /dev/urandom >written; nbdcopy written {EXPORT}"))?;
+    access_control(&desk, Machine::new("laptop", &dir, fabric.namespace(3))?)?;
     roll_back(&mut nodes[1], &desk)?;
     for node in &mut nodes {
         UPGRADE.follow("Upgrade without Kubernetes", |page| {
