@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::disk::is_gateway;
 use super::table::{Column, layout, properties};
 use super::volume::{NodeNames, VolumeListView, VolumeView};
-use super::{DiskView, View, non_empty, or_nothing};
+use super::{DiskView, View, count, non_empty, or_nothing};
 
 /// A cluster as the engine that answered sees it.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -243,9 +243,9 @@ impl View for InitView {
     fn table(&self) -> String {
         let verb = if self.created { "is ready" } else { "already exists" };
         format!(
-            "Cluster {} {verb}: {} nodes, meta group led by {}.\n\n{}\n\nNext: `cairn volume create NAME --size 10GiB`",
+            "Cluster {} {verb}: {}, meta group led by {}.\n\n{}\n\nNext: `cairn volume create NAME --size 10GiB`",
             self.cluster.cluster_name,
-            self.cluster.nodes.len(),
+            count(self.cluster.nodes.len(), "node"),
             or_nothing(self.cluster.meta_leader.as_deref()),
             self.cluster.nodes_table()
         )

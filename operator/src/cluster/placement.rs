@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::dereference::ObservedCluster;
 use super::validate::Settings;
-use crate::conditions::{Finding, State};
+use crate::conditions::{Finding, State, counted};
 use crate::context::{Context, Error};
 use crate::failover;
 use crate::pods;
@@ -238,7 +238,7 @@ impl Placement {
             about,
             State::Good,
             "AsSelected",
-            format!("{} nodes are selected", self.selected),
+            format!("{} selected", counted(self.selected, "node")),
         )
     }
 }

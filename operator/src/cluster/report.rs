@@ -12,7 +12,7 @@ use super::formation::Formation;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
 use super::{LATER, MANAGER, SOON};
-use crate::conditions::{Finding, State, conditions, news, ready};
+use crate::conditions::{Finding, State, conditions, counted, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
 
@@ -122,7 +122,7 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
             Finding::new(about, state, reason, message.clone())
         }
         Formation::Found(addresses) => {
-            let message = format!("{} nodes formed a cluster", addresses.len());
+            let message = format!("{} formed a cluster", counted(addresses.len(), "node"));
             Finding::new(about, State::Underway, "Founding", message)
         }
         Formation::Join(_) | Formation::Whole => match cluster_id(seen) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, Health, NodeStatus, Volume};
 
-use crate::conditions::{Finding, State};
+use crate::conditions::{Finding, State, counted};
 
 /// The type of the condition.
 pub(super) const VOLUMES_WHOLE: &str = "VolumesWhole";
@@ -33,7 +33,7 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
             VOLUMES_WHOLE,
             State::Good,
             "AllWhole",
-            format!("{all} volumes have all their replicas"),
+            format!("{}, and no replica is missing", counted(all, "volume")),
         );
     }
     let message = format!(
@@ -182,7 +182,7 @@ mod tests {
             [("a", true, false), ("b", true, false), ("c", c.0, c.1), ("d", d.0, d.1)]
         };
         for (nodes, health, reason, words) in [
-            (nodes(up, up), "healthy", "AllWhole", "1 volumes have all"),
+            (nodes(up, up), "healthy", "AllWhole", "1 volume, and no replica"),
             (nodes(up, up), "degraded", "VolumesDegraded", "catching up"),
             (nodes(down, up), "degraded", "VolumesDegraded", "c does not answer"),
             (nodes(gone, up), "degraded", "VolumesDegraded", "rebuilt on other nodes"),

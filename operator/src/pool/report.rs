@@ -8,7 +8,7 @@ use kube::api::Api;
 
 use super::plan::Plan;
 use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
-use crate::conditions::{Finding, State, conditions, news, ready};
+use crate::conditions::{Finding, State, conditions, counted, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 
@@ -121,7 +121,7 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
         };
         return Finding::new(about, state, "NoDeviceMatches", message);
     }
-    Finding::new(about, State::Good, "AllClaimed", format!("{} disks", plan.disks.len()))
+    Finding::new(about, State::Good, "AllClaimed", counted(plan.disks.len(), "disk"))
 }
 
 /// Whether volumes can be made in it.

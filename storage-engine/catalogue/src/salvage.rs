@@ -156,7 +156,9 @@ fn can_read_base(catalogue: &Catalogue, found: &[Remains], replica: &Remains) ->
 }
 
 fn nodes_of(catalogue: &Catalogue, members: &[Member]) -> String {
-    Vec::from_iter(members.iter().map(|member| catalogue.node_name(member.node))).join(", ")
+    let mut names: Vec<String> = members.iter().map(|member| catalogue.node_name(member.node)).collect();
+    names.sort_unstable();
+    names.join(", ")
 }
 
 /// What going on from this replica costs, in sentences.

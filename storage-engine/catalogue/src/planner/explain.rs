@@ -137,13 +137,13 @@ impl Planner {
             return text.clone();
         }
         if let Some(own) = group.changes.moves.first() {
-            let from: String = own
+            let replaced: String = own
                 .leaving
                 .first()
-                .map(|old| format!(" from {}", name(old)))
+                .map(|old| format!(", to replace the one on {}", name(old)))
                 .unwrap_or_default();
             return format!(
-                "a replica is being added{from} to {} (step: {})",
+                "a replica is being added on {}{replaced} (step: {})",
                 name(&own.joining),
                 own.step.name()
             );

@@ -375,15 +375,17 @@ fn refuse_with_quorum(best: &Catalogue, left: &Left) -> Result<(), Status> {
 
 fn consequences(best: &Catalogue, left: &Left) -> Vec<String> {
     let missing = best.nodes.values().filter(|node| !left.nodes.contains(&node.id));
-    let missing: String = Vec::from_iter(missing.map(|node| node.name.as_str())).join(", ");
+    let missing: BTreeSet<&str> = missing.map(|node| node.name.as_str()).collect();
+    let missing: String = Vec::from_iter(missing).join(", ");
+    let volumes: usize = best.visible_volumes().count();
     vec![
         format!(
             "These nodes do not answer, or have no disk that does: {missing}. If they are still running elsewhere, stop them first."
         ),
         format!(
-            "The most recent copy of the catalogue has revision {} and {} volumes. Later changes, such as deletions, labels and limits, are lost.",
+            "The most recent copy of the catalogue has revision {} and {volumes} volume{}. Later changes, such as deletions, labels and limits, are lost.",
             best.applied,
-            best.visible_volumes().count()
+            if volumes == 1 { "" } else { "s" }
         ),
         "The former members of the meta group are fenced. No volume's data changes.".to_owned(),
     ]
