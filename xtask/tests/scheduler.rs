@@ -22,7 +22,7 @@ fn job(dir: &Path, name: &str, script: &str) -> Job {
     }
 }
 
-/// Runs each job as a step of its own, two at once.
+/// Runs each job as a step of its own, two at once. A step that has ended gets a file, `ended-INDEX`.
 fn run(dir: &Path, jobs: Vec<Job>, judge: impl FnOnce(&[Step])) {
     let scheduler: Scheduler = Scheduler {
         launcher: PathBuf::from(env!("CARGO_BIN_EXE_xtask")),
@@ -36,7 +36,21 @@ fn run(dir: &Path, jobs: Vec<Job>, judge: impl FnOnce(&[Step])) {
             jobs: vec![job],
         })
         .collect();
-    judge(Steps::default().run_side_by_side(&scheduler, &batches));
+    let on_end = |index: usize, _: &Step| fs::write(dir.join(format!("ended-{index}")), "").unwrap();
+    judge(Steps::default().run_side_by_side(&scheduler, &batches, on_end));
+}
+
+#[test]
+fn the_end_of_a_step_is_told_while_others_run() {
+    let dir: TempDir = tempfile::tempdir().unwrap();
+    let waits: Job = job(
+        dir.path(),
+        "slow",
+        "timeout 300 sh -c 'until [ -e ended-1 ]; do sleep 0.1; done'",
+    );
+    run(dir.path(), vec![waits, job(dir.path(), "quick", "true")], |steps| {
+        assert!(steps.iter().all(|step| step.result.is_ok()));
+    });
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Runner {
         self.provided.extend(&mut self.steps, checks);
         let mut due: Vec<Due<'_>> = Vec::new();
         for check in checks {
-            let inputs: Named = self.inputs(check);
+            let inputs: Named = inputs_of(&self.workspace, check);
             let passed: Option<u64> = inputs.values().map(|inputs| self.skipped(check, inputs.as_ref())).sum();
             match (check.work, passed, self.provided.lacking(check)) {
                 (_, _, Some(reason)) => self.steps.skip(check.name, &reason, 0),
@@ -83,17 +83,6 @@ impl Runner {
         match build::run(&mut self.steps, &checks, &self.workspace) {
             Some(programs) => self.run_jobs(due, &programs),
             None => Ok(()),
-        }
-    }
-
-    fn inputs(&self, check: &Check) -> Named {
-        match check.work {
-            Work::Unit(_) => self
-                .workspace
-                .tested()
-                .map(|(name, dir)| (name.to_owned(), Inputs::of_package(name, dir)))
-                .collect(),
-            _ => Named::from([(check.name.to_owned(), Inputs::of(check, &self.workspace))]),
         }
     }
 
@@ -126,26 +115,41 @@ impl Runner {
         }
         println!();
         let scheduler: Scheduler = Scheduler::new(target_dir().join("test-logs"), self.slots);
-        let first: usize = self.steps.ended().len();
-        self.steps.run_side_by_side(&scheduler, &batches);
-        for (step, (check, inputs)) in self.steps.ended()[first..].iter().zip(started) {
-            // If a source was edited meanwhile, it is not known which of the two versions has passed.
-            let is_unchanged: bool = self.inputs(check) == inputs;
-            for (name, inputs) in &inputs {
-                let Some(inputs) = inputs else { continue };
-                let package: Option<&Path> = programs
-                    .iter()
-                    .find(|program| program.package == *name)
-                    .map(|program| &*program.dir);
-                if !has_passed(step, package.filter(|_| matches!(check.work, Work::Unit(_)))) {
-                    inputs.forget()?;
-                } else if is_unchanged {
-                    inputs.record(step.counts.passed)?;
-                }
-            }
-        }
-        Ok(())
+        let mut noted: Vec<Result<()>> = Vec::new();
+        // At once, so that a run which is cut off keeps what it has passed.
+        let note = |index: usize, step: &Step| noted.push(remember(&self.workspace, programs, &started[index], step));
+        self.steps.run_side_by_side(&scheduler, &batches, note);
+        noted.into_iter().collect()
     }
+}
+
+fn inputs_of(workspace: &Workspace, check: &Check) -> Named {
+    match check.work {
+        Work::Unit(_) => workspace
+            .tested()
+            .map(|(name, dir)| (name.to_owned(), Inputs::of_package(name, dir)))
+            .collect(),
+        _ => Named::from([(check.name.to_owned(), Inputs::of(check, workspace))]),
+    }
+}
+
+/// Records a check's pass, or forgets an earlier one.
+fn remember(workspace: &Workspace, programs: &Programs, (check, inputs): &Due<'_>, step: &Step) -> Result<()> {
+    // If a source was edited meanwhile, it is not known which of the two versions has passed.
+    let is_unchanged: bool = inputs_of(workspace, check) == *inputs;
+    for (name, inputs) in inputs {
+        let Some(inputs) = inputs else { continue };
+        let package: Option<&Path> = programs
+            .iter()
+            .find(|program| program.package == *name)
+            .map(|program| &*program.dir);
+        if !has_passed(step, package.filter(|_| matches!(check.work, Work::Unit(_)))) {
+            inputs.forget()?;
+        } else if is_unchanged {
+            inputs.record(step.counts.passed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a step has passed without skipping a test: all of it, or the jobs of the package in this folder.

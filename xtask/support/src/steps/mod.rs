@@ -124,10 +124,16 @@ impl Steps {
         }
     }
 
-    /// Runs the jobs of all batches side by side. Each batch is one step; they are returned in the same order.
-    pub fn run_side_by_side(&mut self, scheduler: &Scheduler, batches: &[Batch]) -> &[Step] {
+    /// Runs the jobs of all batches side by side. Each batch is one step; they are returned in the same order. `on_end` gets each with its
+    /// index as soon as it has ended.
+    pub fn run_side_by_side(
+        &mut self,
+        scheduler: &Scheduler,
+        batches: &[Batch],
+        on_end: impl FnMut(usize, &Step),
+    ) -> &[Step] {
         let first: usize = self.done.len();
-        self.done.extend(scheduler.run(batches));
+        self.done.extend(scheduler.run(batches, on_end));
         &self.done[first..]
     }
 

@@ -98,7 +98,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn run(&self, batches: &[Batch]) -> Vec<Step> {
+    pub(super) fn run(&self, batches: &[Batch], mut on_end: impl FnMut(usize, &Step)) -> Vec<Step> {
         let all = batches.iter().enumerate();
         let mut waiting: Vec<(usize, &Job)> = all
             .flat_map(|(index, batch)| batch.jobs.iter().map(move |job| (index, job)))
@@ -113,7 +113,9 @@ impl Scheduler {
                 match self.start(batch, job) {
                     Ok(started) => running.push(started),
                     Err(error) => {
-                        tallies[batch].add(&batches[batch], job, Duration::ZERO, Counts::default(), Err(error));
+                        let ended: Option<Step> =
+                            tallies[batch].add(&batches[batch], job, Duration::ZERO, Counts::default(), Err(error));
+                        ended.inspect(|step| on_end(batch, step));
                     }
                 }
                 continue;
@@ -128,7 +130,9 @@ impl Scheduler {
                 has_printed |= (one.job.output == Output::Live && one.show_new_lines()) || status.is_some();
                 if let Some(has_succeeded) = status {
                     let (cpu, counts, verdict): (Duration, Counts, Result<()>) = one.finish(has_succeeded);
-                    tallies[one.batch].add(&batches[one.batch], one.job, cpu, counts, verdict);
+                    let ended: Option<Step> =
+                        tallies[one.batch].add(&batches[one.batch], one.job, cpu, counts, verdict);
+                    ended.inspect(|step| on_end(one.batch, step));
                 }
                 status.is_none()
             });
@@ -276,7 +280,8 @@ impl Tally {
         }
     }
 
-    fn add(&mut self, batch: &Batch, job: &Job, cpu: Duration, counts: Counts, verdict: Result<()>) {
+    /// Returns the step if this was its last job.
+    fn add(&mut self, batch: &Batch, job: &Job, cpu: Duration, counts: Counts, verdict: Result<()>) -> Option<Step> {
         self.ended += 1;
         self.elapsed = self.start.map_or(Duration::ZERO, |start| start.elapsed());
         self.cpu += cpu;
@@ -286,9 +291,9 @@ impl Tally {
         self.incomplete
             .extend((verdict.is_err() || counts.skipped > 0).then(|| job.clone()));
         self.failures.extend(verdict.err().map(|error| format!("{error:#}")));
-        if self.ended == batch.jobs.len() {
-            self.step(batch).print_end();
-        }
+        (self.ended == batch.jobs.len())
+            .then(|| self.step(batch))
+            .inspect(Step::print_end)
     }
 
     fn step(&self, batch: &Batch) -> Step {
