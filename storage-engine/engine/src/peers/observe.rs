@@ -17,7 +17,7 @@ use crate::tasks::spawn_boxed;
 const ASKED_MAX: usize = 7;
 
 /// What is wrong with a node whose engine cannot be asked.
-pub(super) const SILENT: &str = "does not answer";
+pub(crate) const SILENT: &str = "does not answer";
 
 /// What a node says of itself, or why it does not.
 pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);

@@ -23,11 +23,7 @@ async fn create(bench: &Bench, number: usize, name: &str, key_name: &str) -> Res
         key_name: key_name.to_owned(),
         ..api::CreateVolumeRequest::default()
     };
-    bench
-        .client(number)
-        .create_volume(request)
-        .await
-        .map(Response::into_inner)
+    bench.create_as(number, request).await
 }
 
 async fn rewrap(bench: &Bench, number: usize, name: &str) -> Result<api::RewrapVolumeReply, Status> {

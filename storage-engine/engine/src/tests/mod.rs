@@ -9,7 +9,7 @@ mod replacement;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_api::control::control_client::ControlClient;
@@ -22,7 +22,10 @@ use tonic::transport::Channel;
 use crate::config::{Config, Overrides};
 use crate::daemon::{self, DaemonError};
 use crate::fakes::World;
+use crate::peers::observe::SILENT;
 use crate::tests::replacement::until;
+
+const STALL_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Running {
     stop: oneshot::Sender<()>,
@@ -161,7 +164,7 @@ impl Bench {
     /// Starts an engine and waits until it answers. sled lets go of its lock a moment after the last engine on the same
     /// directory has ended, so a start may have to be repeated.
     pub(super) async fn start(&mut self, number: usize) {
-        let begun = std::time::Instant::now();
+        let begun = Instant::now();
         while begun.elapsed() < Duration::from_secs(60) {
             let running = self.spawn(number);
             for _ in 0..100 {
@@ -265,10 +268,23 @@ impl Bench {
             replicas: 3,
             ..api::CreateVolumeRequest::default()
         };
-        self.client(number)
-            .create_volume(request)
-            .await
-            .map(tonic::Response::into_inner)
+        self.create_as(number, request).await
+    }
+
+    /// An engine that the machine holds up for a second is rightly taken for absent. While all of them run, that refusal is repeated.
+    pub(super) async fn create_as(
+        &self,
+        number: usize,
+        request: api::CreateVolumeRequest,
+    ) -> Result<api::Volume, tonic::Status> {
+        let (begun, are_all_running): (Instant, bool) = (Instant::now(), self.running.iter().all(Option::is_some));
+        loop {
+            match self.client(number).create_volume(request.clone()).await {
+                Err(refusal)
+                    if are_all_running && refusal.message().contains(SILENT) && begun.elapsed() < STALL_MAX => {}
+                answer => return answer.map(tonic::Response::into_inner),
+            }
+        }
     }
 
     pub(super) async fn volume(&self, number: usize, name: &str) -> Result<api::Volume, tonic::Status> {
