@@ -121,11 +121,6 @@ pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
     format!("{}...", &text[..end.unwrap_or_default()])
 }
 
-/// A number with its noun, for a message.
-pub(crate) fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -77,6 +77,7 @@ pub(crate) use volume::claim_of;
 pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
 pub use watch::{DashboardView, ReportView};
 
+pub(crate) use cairn_api::units::counted as count;
 use serde::Serialize;
 
 /// A result that can be printed.
@@ -113,11 +114,6 @@ pub(crate) fn span(seconds: u64) -> String {
         .find(|(length, _)| seconds >= 2 * length)
         .unwrap_or((1, "s"));
     format!("{}{unit}", seconds / length)
-}
-
-/// `1 volume`, `2 volumes`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Somebody else's text, without what a terminal would take for a command.

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control::{ClusterStatus, NodeInfo};
+use cairn_api::units::counted;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 
 use super::dereference::ObservedCluster;
 use super::validate::Settings;
-use crate::conditions::{Finding, State, counted};
+use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 use crate::failover;
 use crate::pods;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use cairn_api::units::counted;
 use kube::ResourceExt;
 use kube::api::Api;
 
@@ -12,7 +13,7 @@ use super::formation::Formation;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
 use super::{LATER, MANAGER, SOON};
-use crate::conditions::{Finding, State, conditions, counted, news, ready};
+use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, Health, NodeStatus, Volume};
+use cairn_api::units::counted;
 
-use crate::conditions::{Finding, State, counted};
+use crate::conditions::{Finding, State};
 
 /// The type of the condition.
 pub(super) const VOLUMES_WHOLE: &str = "VolumesWhole";

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::units::ByteSize;
+use cairn_api::units::counted;
 use kube::api::Api;
 
 use super::plan::Plan;
 use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
-use crate::conditions::{Finding, State, conditions, counted, news, ready};
+use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 

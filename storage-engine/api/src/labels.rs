@@ -39,6 +39,11 @@ pub const COPY_LEASE_OVER: &str = "cairn.storage/copy-lease-over";
 /// The holder of a drain request whose node is emptied before other nodes that retire.
 pub const EVICTING_HOLDER: &str = "evict";
 
+/// The key of the label [`COPY_SALVAGED`] for this generation.
+pub fn copy_salvaged(generation: u32) -> String {
+    format!("{COPY_SALVAGED}{generation}")
+}
+
 /// Whether usage reports keep this label.
 pub fn is_for_reports(key: &str) -> bool {
     !key.starts_with(OWN_PREFIX) || key == CLAIM || key == CLASS

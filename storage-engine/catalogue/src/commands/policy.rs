@@ -10,8 +10,7 @@ use crate::names::{POOL_RULE, is_pool_name};
 use crate::policy::PolicyChange;
 use crate::records::VolumeRecord;
 
-/// Every engine keeps all labels of all volumes in memory.
-/// The labels of one volume, including those that Cairn sets.
+/// The labels of one volume, including those that Cairn sets. Every engine keeps all of them in memory.
 pub const LABELS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 63;
 const VALUE_BYTES_MAX: usize = 255;

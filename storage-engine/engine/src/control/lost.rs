@@ -61,15 +61,17 @@ async fn listed(
     Ok(described.lost)
 }
 
+fn has_losses(volume: &VolumeRecord, seen: &Survey) -> bool {
+    survey::leader_of(volume, seen).is_some_and(|(_, own)| own.lost.is_some())
+}
+
 /// The names of the deleted volumes whose data is still kept, and has lost blocks.
 pub(super) fn deleted_with_losses(catalogue: &Catalogue, seen: &Survey) -> Vec<String> {
-    let has_losses =
-        |volume: &&VolumeRecord| survey::leader_of(volume, seen).is_some_and(|(_, own)| own.lost.is_some());
     let kept = catalogue
         .volumes
         .values()
-        .filter(|volume| volume.hidden && !volume.deleting);
-    kept.filter(has_losses).map(|volume| volume.name.clone()).collect()
+        .filter(|volume| volume.hidden && !volume.deleting && has_losses(volume, seen));
+    kept.map(|volume| volume.name.clone()).collect()
 }
 
 /// The names of the volumes that have lost blocks, and a former replica on one of these disks.
@@ -78,7 +80,7 @@ pub(super) async fn with_donors_on(engine: &Arc<Engine>, catalogue: &Catalogue, 
     let groups: BTreeSet<GroupId> = former.map(|(group, _)| group).collect();
     let mut volumes: Vec<&VolumeRecord> = groups.iter().filter_map(|group| catalogue.volumes.get(group)).collect();
     let seen: Survey = survey::survey_volumes(engine, catalogue, &volumes, |_, holds| holds).await;
-    volumes.retain(|volume| survey::leader_of(volume, &seen).is_some_and(|(_, own)| own.lost.is_some()));
+    volumes.retain(|volume| has_losses(volume, &seen));
     volumes.iter().map(|volume| volume.name.clone()).collect()
 }
 

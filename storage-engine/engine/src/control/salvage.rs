@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
-use cairn_api::units::ByteSize;
+use cairn_api::units::{ByteSize, counted};
 use cairn_catalogue::{
     Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
     SnapshotRecord, VolumeRecord, codec, salvage,
@@ -377,15 +377,14 @@ fn consequences(best: &Catalogue, left: &Left) -> Vec<String> {
     let missing = best.nodes.values().filter(|node| !left.nodes.contains(&node.id));
     let missing: BTreeSet<&str> = missing.map(|node| node.name.as_str()).collect();
     let missing: String = Vec::from_iter(missing).join(", ");
-    let volumes: usize = best.visible_volumes().count();
+    let volumes: String = counted(best.visible_volumes().count(), "volume");
     vec![
         format!(
             "These nodes do not answer, or have no disk that does: {missing}. If they are still running elsewhere, stop them first."
         ),
         format!(
-            "The most recent copy of the catalogue has revision {} and {volumes} volume{}. Later changes, such as deletions, labels and limits, are lost.",
-            best.applied,
-            if volumes == 1 { "" } else { "s" }
+            "The most recent copy of the catalogue has revision {} and {volumes}. Later changes, such as deletions, labels and limits, are lost.",
+            best.applied
         ),
         "The former members of the meta group are fenced. No volume's data changes.".to_owned(),
     ]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairn_api::client::{ClientId, is_standby};
 use cairn_api::ids::{GroupId, NodeId};
-use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED};
+use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
 use cairn_catalogue::{Catalogue, LABELS_MAX, MaintenanceCommand, PolicyChange, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
@@ -35,7 +35,7 @@ fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
 
 /// Refuses a salvage that could not be labelled. Workers would take half a round for the volume's own content.
 pub(super) fn admit(volume: &VolumeRecord) -> Result<(), Status> {
-    if was_copied(volume) && volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX {
+    if was_copied(volume) && !volume.hidden && volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX {
         return Err(Status::failed_precondition(format!(
             "volume '{0}' has {LABELS_MAX} labels, which is the limit, and its salvage needs one for its copy: remove one with `cairn volume set {0} --label KEY=`",
             volume.name
@@ -52,7 +52,7 @@ pub(super) async fn suspect(engine: &Engine, group: GroupId) -> Result<(), Statu
     };
     let mut labels: BTreeMap<String, String> = clearing(volume);
     let generation: u8 = volume.member_changes.generation();
-    labels.insert(format!("{COPY_SALVAGED}{generation}"), "unchecked".to_owned());
+    labels.insert(copy_salvaged(generation.into()), "unchecked".to_owned());
     label(engine, group, labels).await
 }
 

@@ -49,6 +49,12 @@ impl Lost {
         Self(own.filter(|(_, mask)| *mask != 0).collect())
     }
 
+    /// Those that another set has too.
+    pub(crate) fn shared_with(&self, other: &Self) -> Self {
+        let own = self.0.iter().map(|(chunk, mask)| (*chunk, mask & other.mask(*chunk)));
+        Self(own.filter(|(_, mask)| *mask != 0).collect())
+    }
+
     /// What is left of extents beside these blocks.
     pub(crate) fn beside<'a>(&'a self, extents: &'a [Extent]) -> impl Iterator<Item = Extent> {
         extents.iter().flat_map(|own| own.without(self.mask(own.run.chunk())))

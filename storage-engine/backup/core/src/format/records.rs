@@ -123,7 +123,7 @@ impl Manifest {
     pub(crate) fn lost_in_common(&self, other: &Self) -> Lost {
         let is_same: bool = self.lost_since.is_some() && self.lost_since == other.lost_since;
         match is_same || Mutation::LostVersionIgnored.is_on() {
-            true => self.lost.without(&self.lost.without(&other.lost)),
+            true => self.lost.shared_with(&other.lost),
             false => Lost::default(),
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED};
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, copy_salvaged};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::{Id, Lost};
@@ -188,13 +188,12 @@ impl Site for ClusterSite {
 
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
         let found: api::Volume = self.cluster.volume(volume)?;
-        let key: String = format!("{COPY_SALVAGED}{}", found.generation);
+        let key: String = copy_salvaged(found.generation);
         Ok(found.labels.contains_key(&key).then_some(found.generation))
     }
 
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
-        self.cluster
-            .label(volume, [(format!("{COPY_SALVAGED}{generation}"), "")])
+        self.cluster.label(volume, [(copy_salvaged(generation), "")])
     }
 
     fn shape(&self, volume: &str) -> Result<Shape> {
