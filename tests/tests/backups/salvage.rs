@@ -4,6 +4,7 @@ use std::process::Child;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::command::Ran;
 use cairn_tests::s3::{self, Server};
 use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
@@ -100,17 +101,7 @@ fn a_primary_that_was_salvaged_after_its_lease_had_expired_is_never_taken_for_a_
         for name in ["data", "wal"] {
             await_volume(east.cluster, name, |volume| volume["health"] == "healthy")?;
         }
-        for name in ["data", "wal"] {
-            wait::until("the lease has expired on all replicas", PATIENCE * 2, || {
-                let volume: Value = east.cluster.volume(name)?;
-                let mut replicas = volume["replicas"].as_array().into_iter().flatten();
-                ensure!(
-                    volume["attached_to"].is_string() && replicas.all(|own| own["lag"] == 0),
-                    "{volume}"
-                );
-                Ok(())
-            })?;
-        }
+        await_fences(east.cluster)?;
         east.cluster.engines[0].kill()?;
         salvage_from_first(east.cluster, &["data", "wal"])?;
         let released: Value = east.copy("release data wal --yes").ok()?.json()?;
@@ -118,6 +109,29 @@ fn a_primary_that_was_salvaged_after_its_lease_had_expired_is_never_taken_for_a_
             released["reset_to_unix_s"].is_null(),
             "it went back to a round: {released}"
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_release_asks_before_it_takes_a_salvaged_former_primary_back() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |[east, west], _| {
+        east.round().and_then(|_| west.round())?;
+        west.copy("promote s3/shop --force --yes").ok()?;
+        // It fences the volumes, and has no round to follow yet.
+        east.copy("run s3/shop --once").run()?;
+        await_fences(east.cluster)?;
+        east.cluster.engines[0].kill()?;
+        salvage_from_first(east.cluster, &["data", "wal"])?;
+        let asked: Ran = east.copy("release data wal").run()?;
+        ensure!(
+            asked.code != Some(0) && asked.stderr.contains("Volume data goes back to the round of"),
+            "{}",
+            asked.text()
+        );
+        await_fences(east.cluster)?;
+        let released: Ran = east.copy("release data wal --yes").ok()?;
+        ensure!(released.stderr.contains("data@diverged-"), "{}", released.text());
         Ok(())
     })
 }
@@ -140,6 +154,20 @@ fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()>
         cluster.start_engines()?;
         wait::until("the hold is released", PATIENCE, || {
             ensure!(holds(cluster)? == 0);
+            Ok(())
+        })
+    })
+}
+
+fn await_fences(cluster: &Cluster) -> Result<()> {
+    ["data", "wal"].into_iter().try_for_each(|name| {
+        wait::until("all replicas have the fence", PATIENCE * 2, || {
+            let volume: Value = cluster.volume(name)?;
+            let mut replicas = volume["replicas"].as_array().into_iter().flatten();
+            ensure!(
+                volume["attached_to"].is_string() && replicas.all(|own| own["lag"] == 0),
+                "{volume}"
+            );
             Ok(())
         })
     })

@@ -1,12 +1,13 @@
 //! `cairn copy …`: a standby copy in another cluster.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use cairn_api::units::ByteSize;
 use cairn_backup::copy::{
-    self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, STANDBY_METRIC, Settings, Status,
+    self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, Rollback, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
 
@@ -277,12 +278,21 @@ fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
 }
 
 fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError> {
+    let (cluster, names): (Cluster, BTreeSet<String>) = (job.cluster()?, volumes.iter().cloned().collect());
+    let rollback: Option<Rollback> = copy::preview_release(&cluster, &names).map_err(told)?;
+    if let Some(rollback) = rollback {
+        for volume in &rollback.with_own_writes {
+            remark(&format!(
+                "Volume {volume} goes back to the round of {}. A diverged- snapshot keeps later writes, and `cairn volume clone` makes a volume of it.",
+                time_text(rollback.unix_s)
+            ));
+        }
+    }
     confirm(
         "These volumes will no longer be copied, and both clusters may then write to theirs.",
         yes,
     )?;
-    let cluster: Cluster = job.cluster()?;
-    let reset_to_unix_s: Option<u64> = copy::release(&cluster, &volumes.iter().cloned().collect()).map_err(told)?;
+    let reset_to_unix_s: Option<u64> = copy::release(&cluster, &names).map_err(told)?;
     for volume in volumes {
         for snapshot in copy::diverged(&cluster, volume).unwrap_or_default() {
             remark(&format!(

@@ -25,7 +25,7 @@ mod site;
 
 pub use journal::Journal;
 pub use records::{DIVERGED_PREFIX, Member, Phase, Role, Round, Settings, Shape, is_for_copy};
-pub use release::release;
+pub use release::{Rollback, preview_release, release};
 pub use roles::Promotion;
 pub use site::{Holding, Mark, Patch, Site, Snapshot, VolumeState};
 

@@ -69,6 +69,33 @@ fn fenced<'a>(site: &dyn Site, volumes: &'a BTreeSet<String>) -> Result<Vec<&'a 
         .collect()
 }
 
+/// What [`release`] would undo.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Rollback {
+    /// The time of the round that the volumes go back to.
+    pub unix_s: u64,
+    /// Those that go back although clients were the last to write to them, as far as their marks say. A snapshot keeps their content.
+    pub with_own_writes: Vec<String>,
+}
+
+/// Changes nothing, and fails if a release would be refused. `None` if all volumes keep their content.
+pub fn preview_release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<Rollback>> {
+    let fenced: Vec<&String> = fenced(site, volumes)?;
+    let Some((_, unix_s)) = last_round(site, &fenced)? else {
+        return Ok(None);
+    };
+    let mut with_own_writes: Vec<String> = Vec::new();
+    for volume in fenced {
+        if site.mark(volume)?.holding == Holding::Own {
+            with_own_writes.push(volume.clone());
+        }
+    }
+    Ok(Some(Rollback {
+        unix_s,
+        with_own_writes,
+    }))
+}
+
 /// Makes ordinary volumes of them. Those of a standby go back to their last complete round, whose snapshots' time is returned.
 pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
     // What is going to be refused must leave the copy as it is.

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub use cairn_backup_core::copy::{
-    Journal, Member, Phase, Promotion, Replicator, Role, Round, Settings, VolumeState, is_for_copy,
+    Journal, Member, Phase, Promotion, Replicator, Role, Rollback, Round, Settings, VolumeState, is_for_copy,
 };
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
@@ -34,6 +34,12 @@ const COLLECTION_PAUSE: Duration = Duration::from_secs(3600);
 pub fn release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
     volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
     cairn_backup_core::copy::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+}
+
+/// What [`release`] would undo.
+pub fn preview_release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<Rollback>> {
+    volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
+    cairn_backup_core::copy::preview_release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
 }
 
 /// The snapshots of a volume that keep writes which a copy has undone, as `VOLUME@SNAPSHOT`.
