@@ -99,6 +99,26 @@ fn a_volume_sleeps_once_the_loss_that_kept_it_awake_is_repaired() -> Result<()> 
 }
 
 #[test]
+fn a_refused_sleep_costs_no_later_backup_a_block_and_hinders_no_later_sleep() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write_marked(cluster, "v", &[3])?;
+        json(cluster, "create v --to vault")?;
+        write_marked(cluster, "v", &[4])?;
+        [3, 4].into_iter().try_for_each(|block| corrupt(cluster, block))?;
+        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        let next: Ran = backup(cluster, "create v --to vault --name next").run()?;
+        let ranges: Value = json!([{"offset_bytes": 4 * 4096, "length_bytes": 4096}]);
+        ensure!(next.json()?["backups"][0]["lost"] == ranges, "{}", next.text());
+        // Only the backup's snapshot has the losses now.
+        write_marked(cluster, "v", &[3, 4])?;
+        lacks(cluster, "v", &[3, 4], &[])?;
+        wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v --to vault")).map(drop)
+    })
+}
+
+#[test]
 fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<()> {
     with_fresh(&options(), |cluster| {
         add_vault(cluster)?;

@@ -11,7 +11,7 @@ use cairn_backup_core::{Error, Hold, Repository, Result};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress, if_known};
-use crate::create::{KUBERNETES_LABEL, Order};
+use crate::create::{KUBERNETES_LABEL, Made, Order};
 use crate::latest::{Labels, LastBackup};
 use crate::snapshots::name_for;
 use crate::target::{IDLE_MAX, look};
@@ -45,6 +45,13 @@ fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
             "volume '{volume}' has lost blocks, and stays awake: see `cairn runbook BlocksLost`"
         ))
     })
+}
+
+fn delete_unless_locked(repository: &Repository, id: &BackupId) -> Result<()> {
+    match repository.delete_after_sleep(id) {
+        Err(Error::Locked(_)) => Ok(()),
+        deleted => deleted,
+    }
 }
 
 impl Cluster {
@@ -137,14 +144,13 @@ impl Cluster {
             bytes_per_s: None,
             keeps_existing: true,
         };
-        let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
-        if !manifest.lost.is_empty() {
-            // No volume sleeps in an incomplete backup, and an attempt after a repair would find it under the same name.
-            match repository.delete_after_sleep(&id) {
-                Err(Error::Locked(_)) => {}
-                deleted => deleted?,
-            }
+        let mut made: Made = self.back_up(repository, &backup, progress)?.remove(0);
+        // An incomplete backup stays as the base of the next. One of an earlier attempt may be from before a repair.
+        if !made.is_new && !made.backup.manifest.lost.is_empty() {
+            delete_unless_locked(repository, &made.backup.id)?;
+            made = self.back_up(repository, &backup, progress)?.remove(0);
         }
+        let Committed { id, manifest, .. } = made.backup;
         refuse_losses(&order.volume, &manifest.lost)?;
         let hold: Hold = Hold::of_sleep(&id);
         repository.hold(&hold, &manifest)?;
@@ -215,10 +221,7 @@ impl Cluster {
         for id in self.unneeded(Vec::from_iter(repository.backups(None)?), false)? {
             self.forget(repository, &id.volume, &id.name)?;
             if repository.has_stayed_unneeded(&id, look(keep)?)? {
-                match repository.delete_after_sleep(&id) {
-                    Err(Error::Locked(_)) => {}
-                    deleted => deleted?,
-                }
+                delete_unless_locked(repository, &id)?;
             }
         }
         Ok(())

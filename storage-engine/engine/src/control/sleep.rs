@@ -44,8 +44,12 @@ async fn order(
             "it is attached: disconnect its client, or run `cairn volume detach`",
         )));
     }
-    // Sleep drops the checksums by which they could be repaired, and the replicas that list them.
-    if status.lost.is_some() {
+    // Sleep drops the checksums by which they could be repaired, and the replicas that list them. A backup's snapshot goes anyway.
+    if status
+        .lost
+        .as_ref()
+        .is_some_and(|lost| lost.volume_bytes > 0 || lost.truncated)
+    {
         return Err(Status::failed_precondition(text(
             "it has lost blocks: see `cairn runbook BlocksLost`",
         )));
