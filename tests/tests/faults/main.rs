@@ -17,6 +17,7 @@ mod leaderless;
 mod life;
 mod lost;
 mod lost_blocks;
+mod lost_files;
 mod maintenance;
 mod moved;
 mod pause;
