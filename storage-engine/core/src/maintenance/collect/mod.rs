@@ -79,7 +79,7 @@ use crate::map::DiskRun;
 use crate::time::Timestamp;
 use headroom::Headroom;
 use leaves::{Groups, is_awaited, load_for};
-use unfinished::{Choice, Obstacle, Unfinished};
+use unfinished::{Choice, Obstacle, Patience, Target, Unfinished};
 use victim::Victim;
 
 /// Blocks that the names of a full batch take.
@@ -276,7 +276,6 @@ impl Collector {
         }
         update_bitmap(shared);
         let segments = &shared.segments;
-        let victim = |segment: u32| Victim::segment(segment, segments.role(segment), segments.blocks_of(segment));
         let blocks: u64 = shared.config.geometry.segment_blocks();
         let gain_part: u64 = if shared.is_first_waiter_blocked() {
             GAIN_PART_BLOCKED
@@ -295,19 +294,33 @@ impl Collector {
                 || (shared.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
         let choice: Choice = self.unfinished.choose(shared, is_short);
         let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
-        self.victim = match choice {
-            Choice::Any => best(blocks, &is_left_alone).map(victim),
-            Choice::Retry(segment, patience) => {
-                let again: Victim = victim(segment);
-                Some(again.retried(patience, shared.random_below(blocks)))
-            }
-            Choice::Fitting => {
+        let first = |segment: u32| Target {
+            segment,
+            patience: Patience::Full,
+        };
+        let next: Option<Target> = match choice {
+            Choice::Any => best(blocks, &is_left_alone).map(first),
+            Choice::Retry(retry) => Some(retry),
+            Choice::Fitting(retry) => {
                 let spare: u64 = available.saturating_sub(shared.ledger.collection_floor()) as u64;
                 let room: u64 = self.head.left(segments) + spare * blocks;
-                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone).map(victim)
+                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone)
+                    .map(first)
+                    .or(retry)
             }
             Choice::Wait => None,
         };
+        self.victim = next.map(|Target { segment, patience }| {
+            let victim: Victim = Victim::segment(
+                segment,
+                shared.segments.role(segment),
+                shared.segments.blocks_of(segment),
+            );
+            match self.unfinished.is_damaged(segment) {
+                true => victim.retried(patience, shared.random_below(blocks)),
+                false => victim,
+            }
+        });
         if self.victim.is_none() {
             self.look_again = now.after(LOOK_AGAIN * shared.segments.count().div_ceil(LOOK_SEGMENTS));
         }

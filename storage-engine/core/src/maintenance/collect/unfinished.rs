@@ -10,6 +10,7 @@
 //!
 //! A read error may be the drive's, or its cable's, and pass. So each retry begins with a *control read* of a random block of the same
 //! segment, and an unreadable block is given up early only if it has failed in several retries in a row whose control reads succeeded.
+//! Several failed control reads in a row mean an outage, and nothing is given up early until the drive has had its time again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +33,8 @@ const STALL_MEMORY: Duration = Duration::from_secs(60);
 const LAST_ATTEMPTS: u32 = 16;
 /// Retries in a row with a successful control read, after which read errors are taken for the medium's.
 const CONTROLS_MIN: u32 = 4;
+/// Failed control reads in a row, in any segments, that are taken for an outage of the drive.
+const OUTAGE_CONTROLS: u32 = 4;
 
 /// Which blocks that no replica supplies are replaced by placeholders.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,12 +65,18 @@ struct Attempt {
     controls: u32,
 }
 
+/// A segment to collect.
+pub(super) struct Target {
+    pub(super) segment: u32,
+    pub(super) patience: Patience,
+}
+
 /// What to collect next.
 pub(super) enum Choice {
     Any,
-    Retry(u32, Patience),
-    /// A victim whose live blocks all fit.
-    Fitting,
+    Retry(Target),
+    /// A victim whose live blocks all fit, or else this retry.
+    Fitting(Option<Target>),
     Wait,
 }
 
@@ -78,10 +87,24 @@ pub(super) struct Unfinished {
     stalled_since: Option<Timestamp>,
     /// When a shortage was last seen to last too long.
     late_at: Option<Timestamp>,
+    /// How many of the last control reads in a row have failed.
+    failed_controls: u32,
+    /// When they last showed an outage.
+    outage_at: Option<Timestamp>,
 }
 
 impl Unfinished {
-    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, is_drive_reading: bool) {
+    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, is_drive_reading: Option<bool>) {
+        if let Some(is_reading) = is_drive_reading {
+            self.failed_controls = if is_reading {
+                0
+            } else {
+                self.failed_controls.saturating_add(1)
+            };
+        }
+        if self.failed_controls >= OUTAGE_CONTROLS {
+            self.outage_at = Some(shared.now);
+        }
         let known: Option<&Attempt> = self.segments.get(&segment);
         let (before, controls): (u32, u32) = known.map_or((0, 0), |own| (own.late_count, own.controls));
         let attempt: Attempt = Attempt {
@@ -89,7 +112,7 @@ impl Unfinished {
             at: shared.now,
             obstacle,
             late_count: if self.late_at.is_some() { before + 1 } else { 0 },
-            controls: if is_drive_reading {
+            controls: if is_drive_reading == Some(true) {
                 controls.saturating_add(1)
             } else {
                 0
@@ -100,6 +123,12 @@ impl Unfinished {
 
     pub(super) fn has(&self, segment: u32) -> bool {
         self.segments.contains_key(&segment)
+    }
+
+    pub(super) fn is_damaged(&self, segment: u32) -> bool {
+        self.segments
+            .get(&segment)
+            .is_some_and(|own| own.obstacle == Obstacle::Damage)
     }
 
     pub(super) fn has_damaged(&self) -> bool {
@@ -129,19 +158,23 @@ impl Unfinished {
         }
         let is_late: bool = self.late_at.is_some() || self.stalled_since.is_some_and(|at| now.since(at) >= STALL_MAX);
         self.late_at = is_late.then_some(now);
+        let may_give_up: bool = is_late && self.outage_at.is_none_or(|at| now.since(at) >= STALL_MAX);
+        let if_due = |(&segment, own): (&u32, &Attempt)| {
+            // Without a waiting write, there is no reason to read the segment four times a second for an hour.
+            let is_due: bool = match self.stalled_since {
+                Some(_) => now.since(own.at) >= RETRY_AFTER,
+                None => !own.is_recent(now),
+            };
+            let patience: Patience = match may_give_up && own.controls >= CONTROLS_MIN {
+                true => Patience::None,
+                false => Patience::ForReadErrors,
+            };
+            is_due.then_some(Target { segment, patience })
+        };
         let hopeful = damaged().filter(|(_, own)| own.late_count < LAST_ATTEMPTS || !own.is_recent(now));
-        let Some((&segment, oldest)) = hopeful.min_by_key(|(_, own)| own.at) else {
-            return Choice::Fitting;
-        };
-        // Without a waiting write, there is no reason to read the segment four times a second for an hour.
-        let is_due: bool = match self.stalled_since {
-            Some(_) => now.since(oldest.at) >= RETRY_AFTER,
-            None => !oldest.is_recent(now),
-        };
-        match (is_due, is_late && oldest.controls >= CONTROLS_MIN) {
-            (false, _) => Choice::Wait,
-            (true, false) => Choice::Retry(segment, Patience::ForReadErrors),
-            (true, true) => Choice::Retry(segment, Patience::None),
+        match hopeful.min_by_key(|(_, own)| own.at) {
+            Some(oldest) => if_due(oldest).map_or(Choice::Wait, Choice::Retry),
+            None => Choice::Fitting(damaged().min_by_key(|(_, own)| own.at).and_then(if_due)),
         }
     }
 }

@@ -79,7 +79,8 @@ pub(super) struct Victim {
     patience: Patience,
     /// The block of a retry's control read, until that has ended.
     control: Option<u64>,
-    pub(super) is_drive_reading: bool,
+    /// Whether that read has succeeded.
+    pub(super) is_drive_reading: Option<bool>,
 }
 
 impl Victim {
@@ -102,7 +103,7 @@ impl Victim {
             is_damaged: false,
             patience: Patience::Full,
             control: None,
-            is_drive_reading: false,
+            is_drive_reading: None,
         }
     }
 
@@ -214,7 +215,7 @@ impl Victim {
         result: Result<Bytes, DiskFault>,
     ) {
         if self.control.take().is_some() {
-            self.is_drive_reading = result.is_ok();
+            self.is_drive_reading = Some(result.is_ok());
             return;
         }
         let is_looking = self.wanted.is_empty() && block == self.at;
@@ -449,10 +450,10 @@ impl Victim {
         if is_replaced {
             shared.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = match self.patience {
-            Patience::None if self.is_drive_reading => true,
-            Patience::None | Patience::ForReadErrors if data.is_some() => true,
-            _ => self.segment.is_some() && shared.is_beyond_hope(moving.from, data.is_some()),
+        let is_in_the_way: bool = match (self.patience, data.is_some()) {
+            (_, false) if self.is_drive_reading != Some(true) => false,
+            (Patience::None, _) | (Patience::ForReadErrors, true) => true,
+            (_, is_readable) => self.segment.is_some() && shared.is_beyond_hope(moving.from, is_readable),
         };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
