@@ -20,7 +20,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use crate::access::Gate;
 use crate::audit::AuditLog;
 use crate::config::Config;
-use crate::control::{ControlService, sharing};
+use crate::control::{ControlService, scrub, sharing};
 use crate::disks::{DiskBackend, DiskSet, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
@@ -503,7 +503,7 @@ async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc:
     }
 }
 
-/// Hands every leadership over, so that clients elsewhere see a short pause rather than an election.
+/// Hands every leadership over, so that clients elsewhere see a short pause rather than an election, and makes the disks fit to start.
 async fn drain(engine: &Arc<Engine>) {
     let asked: Vec<_> = engine
         .disks
@@ -511,7 +511,8 @@ async fn drain(engine: &Arc<Engine>) {
         .into_iter()
         .map(|(disk, thread)| {
             spawn_boxed(async move {
-                if let Err(error) = ask(&thread, CoreCommand::HandOver, HAND_OVER_PATIENCE).await {
+                let handing = ask(&thread, CoreCommand::HandOver, HAND_OVER_PATIENCE);
+                if let (Err(error), ()) = tokio::join!(handing, scrub::before_stop(&thread)) {
                     tracing::warn!(%disk, %error, "leaderships were not all handed over");
                 }
             })

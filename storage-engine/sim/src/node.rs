@@ -85,6 +85,8 @@ pub struct Node {
     pub leaders: BTreeMap<GroupId, (Option<ReplicaId>, bool)>,
     /// Data that it was given of states, being behind a leader's log, in all its lives.
     pub caught_up_bytes: u64,
+    /// What its scrub has last reported about the next start.
+    pub is_startable: Option<bool>,
     /// The clients for which it has asked to take a shared volume over, unless a test has taken them.
     pub takeovers: Vec<ClientId>,
     /// Leaves of maps that it has read back in this life, as far as it has told.
@@ -123,6 +125,7 @@ impl Node {
             skipped: BTreeMap::new(),
             leaders: BTreeMap::new(),
             caught_up_bytes: 0,
+            is_startable: None,
             takeovers: Vec::new(),
             pages_read: 0,
             has_told_room: false,

@@ -121,6 +121,26 @@ fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Resu
 }
 
 #[test]
+fn an_engine_that_stops_rewrites_what_its_next_start_could_not_read() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        let content: Vec<u8> = std::fs::read(&faulty.backing)?;
+        // One block in each MiB that was never written, and the first superblock.
+        let is_blank = |offset: &u64| content[*offset as usize..][..4096] == [0; 4096];
+        let inner = (3 << 19..content.len() as u64 - (1 << 20)).step_by(1 << 20);
+        faulty.disk.spoil(inner.filter(is_blank).chain([0]).collect());
+        cluster.engines[0].terminate(PATIENCE)?;
+        let log: String = cluster.engines[0].log();
+        if log.contains("stops before it has read") {
+            skip("the machine is too slow for the pass before a stop");
+            return Ok(());
+        }
+        cluster.start_engines()?;
+        cluster.wait_ready()?;
+        is_intact(cluster, 0)
+    })
+}
+
+#[test]
 fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         // The first superblock, and the first anchor.

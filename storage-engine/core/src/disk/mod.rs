@@ -381,11 +381,7 @@ impl Shared {
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
         for segment in self.segments.quiet_dead(oldest) {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
-            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) {
-                continue;
-            }
-            self.clear_unreadable(&blocks);
-            if self.repairs.is_about(&blocks) {
+            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || !self.clear_unreadable(&blocks) {
                 continue;
             }
             let freed: SegmentEpoch = self.segments.free(segment);

@@ -346,6 +346,8 @@ pub enum ScrubRequest {
     },
     /// End the pass that goes on. The next one begins when it would have.
     Stop,
+    /// The engine is about to stop. Replace the pass by a short one, of the superblocks and the unused space that the next start reads.
+    BeforeStop,
 }
 
 /// What a pass of scrubbing has read and found.

@@ -354,6 +354,12 @@ impl LogWriter {
         behind.saturating_sub(1)
     }
 
+    /// Where the next frame goes, unless it begins a segment.
+    pub(crate) fn end(&self) -> Option<u64> {
+        let open: &OpenSegment = self.open.as_ref()?;
+        Some(open.cursor).filter(|cursor| *cursor < self.geometry.segment_end(open.segment))
+    }
+
     /// The next frame begins a segment, and is wanted: a checkpoint can take everything before it out of the log.
     pub fn end_segment(&mut self) {
         if let Some(open) = &mut self.open {

@@ -10,7 +10,9 @@ use super::Running;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::{Origin, ReadPurpose, Shared};
-use crate::event::{ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report};
+use crate::event::{
+    ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report, ScrubRequest,
+};
 use crate::event::{HistoryStep, RebuildLimit};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
@@ -229,7 +231,9 @@ impl Running {
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.shared)),
             Command::Scrub(request) => {
                 self.scrub.ask(&mut self.shared, &self.groups, *request);
-                self.lost_review.retry_soon(self.shared.now);
+                if *request != ScrubRequest::BeforeStop {
+                    self.lost_review.retry_soon(self.shared.now);
+                }
                 CommandReply::Done
             }
             Command::Checkpoint => {

@@ -30,7 +30,7 @@ mod restore;
 mod revert;
 mod salvage;
 mod salvaged_copy;
-mod scrub;
+pub(crate) mod scrub;
 mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sleep;

@@ -14,6 +14,9 @@ use crate::state::Engine;
 
 /// How long a disk's thread may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the pass before a stop may delay it, and how often its end is looked for.
+const BEFORE_STOP_MAX: Duration = Duration::from_secs(2);
+const BEFORE_STOP_POLL: Duration = Duration::from_millis(10);
 
 /// Carries out a request here, or passes it on to the engine that has the disk.
 pub(super) async fn scrub(
@@ -89,6 +92,22 @@ fn action(request: &api::ScrubDiskRequest, regions: u64) -> Result<Option<ScrubR
         Ok(api::ScrubAction::Begin) => Ok(Some(ScrubRequest::Begin { bytes_per_s })),
         Ok(api::ScrubAction::Stop) => Ok(Some(ScrubRequest::Stop)),
         Err(_) => Err(Status::invalid_argument(format!("unknown action {}", request.action))),
+    }
+}
+
+/// Has a disk rewrite the unreadable blocks that its next start would meet. A stop is safe without that.
+pub(crate) async fn before_stop(thread: &Arc<dyn DiskThread>) {
+    let pass = async {
+        let mut request: Option<ScrubRequest> = Some(ScrubRequest::BeforeStop);
+        while ask_disk(thread, request.take())
+            .await
+            .is_ok_and(|status| status.running.is_some())
+        {
+            tokio::time::sleep(BEFORE_STOP_POLL).await;
+        }
+    };
+    if tokio::time::timeout(BEFORE_STOP_MAX, pass).await.is_err() {
+        tracing::info!("a disk stops before it has read all that its next start searches");
     }
 }
 

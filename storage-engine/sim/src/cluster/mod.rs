@@ -518,6 +518,7 @@ impl Cluster {
             ),
             Report::WantsTakeover(_, client) => self.nodes[number].takeovers.push(client),
             Report::CaughtUp { bytes } => self.nodes[number].caught_up_bytes += bytes,
+            Report::Startable(is_startable) => self.nodes[number].is_startable = Some(is_startable),
             Report::Throttled { nanos, .. } => {
                 let throttled = &mut self.nodes[number].throttled;
                 *throttled = (throttled.0 + 1, throttled.1 + nanos);

@@ -1,5 +1,6 @@
 //! Lost blocks where the simulation of them does not go: earlier releases, the disk's format, large losses and the meta group.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{
-    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, Member, MemberChange, ScrubRequest,
-    ScrubStatus,
+    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, Member, MemberChange, ScrubReport,
+    ScrubRequest, ScrubStatus,
 };
 use cairn_core::map::Slot;
 use cairn_sim::cluster::{Cluster, SECOND, Setup};
@@ -47,16 +48,21 @@ fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
 
 fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
     let bytes_per_s: Option<u64> = Some(1 << 30);
-    cluster
-        .command(node, Command::Scrub(ScrubRequest::Begin { bytes_per_s }))
-        .unwrap();
+    run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s })
+        .unwrap()
+        .damage
+}
+
+/// Returns the report of the last whole pass.
+fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option<ScrubReport> {
+    cluster.command(node, Command::Scrub(request)).unwrap();
     for _ in 0..3000 {
         cluster.run(Duration::from_millis(100));
         if let Ok(CommandReply::Scrub(ScrubStatus {
             running: None, last, ..
         })) = cluster.command(node, Command::ScrubStatus)
         {
-            return last.unwrap().0.damage;
+            return last.map(|(report, _)| report);
         }
     }
     panic!("the scrub does not end");
@@ -306,7 +312,25 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
 }
 
 #[test]
-fn collection_gives_up_no_block_while_the_whole_drive_fails_to_read() {
+fn collection_gives_up_no_block_just_after_an_outage_of_the_drive() {
+    outlast_outage(|cluster, lbas| {
+        // The drive comes back, but for these blocks only some seconds later.
+        for lba in lbas {
+            let place: u64 = place(cluster, lba);
+            cluster.nodes[0].disk.spoil(place);
+        }
+        cluster.nodes[0].disk.read_errors_percent = 0;
+        cluster.run(Duration::from_secs(8));
+    });
+}
+
+#[test]
+fn collection_gives_up_no_block_however_long_the_whole_drive_fails_to_read() {
+    outlast_outage(|cluster, _| cluster.run(Duration::from_secs(3700)));
+}
+
+/// No read succeeds until a write has waited for 50 s. Then `meanwhile` gets the blocks that collection needs, and all errors end.
+fn outlast_outage(meanwhile: impl FnOnce(&mut Cluster, Range<u64>)) {
     const COLD: u64 = 512;
     let (mut cluster, _, device) = sole_replica();
     // Each segment keeps a few live blocks.
@@ -321,10 +345,79 @@ fn collection_gives_up_no_block_while_the_whole_drive_fails_to_read() {
     cluster.nodes[0].disk.read_errors_percent = 100;
     let stalled: Option<u64> = (250..512).find(|number| !step(&mut cluster, *number));
     let written: u64 = stalled.expect("writers never had to wait for collection");
+    meanwhile(&mut cluster, COLD..COLD + written);
     cluster.nodes[0].disk.read_errors_percent = 0;
+    cluster.nodes[0].disk.clear_unreadable();
     cluster.run(Duration::from_secs(20));
     assert!((COLD..COLD + written).all(|lba| is_readable(&mut cluster, device, lba)));
     assert!(step(&mut cluster, written));
+}
+
+#[test]
+fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
+    let (mut cluster, spec, mut device) = sole_replica();
+    let geometry = cluster.nodes[0].config.geometry;
+    for segment in 0..geometry.segment_count {
+        cluster.nodes[0]
+            .disk
+            .spoil(geometry.segment_end(segment) - 64 * BLOCK_BYTES);
+    }
+    for round in 0..20 {
+        (0..=round % 7).for_each(|_| write(&mut cluster, device, 8..208));
+        assert_eq!(run_pass(&mut cluster, 0, ScrubRequest::BeforeStop), None);
+        cluster.crash(0);
+        cluster.start(0);
+        cluster.await_recovery();
+        assert_eq!(cluster.nodes[0].failure, None, "round {round}");
+        device = cluster.open(0, &spec);
+        assert!(is_readable(&mut cluster, device, 0), "round {round}");
+    }
+}
+
+#[test]
+fn a_bad_sector_in_the_last_free_segments_fails_the_scrub_and_not_the_disk() {
+    const BLOCKS: u64 = 15_104;
+    let mut cluster: Cluster = Cluster::new(Setup {
+        nodes: 1,
+        disk_bytes: 96 << 20,
+        segment_bytes: 2 << 20,
+        ..Setup::new(1)
+    });
+    let spec: GroupSpec = cluster.spec(VOLUME, BLOCKS, 1);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    let firsts = || (0..BLOCKS).step_by(256);
+    firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
+    // Collection waits for these blocks, so the overwrites use up the free segments.
+    firsts().for_each(|first| {
+        let place: u64 = place(&cluster, first + 255);
+        cluster.nodes[0].disk.spoil(place);
+    });
+    let mut parts = (0..6).flat_map(|part| firsts().map(move |first| first + part % 3 * 85));
+    let has_stalled: bool = parts.any(|first| {
+        let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
+        let patience: Duration = Duration::from_secs(2);
+        cluster
+            .call_within(0, device, BlockOp::Write { offset, data }, patience)
+            .is_none()
+    });
+    assert!(has_stalled);
+    let geometry = cluster.nodes[0].config.geometry;
+    let used: BTreeSet<u64> = (0..BLOCKS).map(|lba| place(&cluster, lba)).collect();
+    for segment in 0..geometry.segment_count {
+        let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
+        if used.range(first..end).next().is_none() {
+            cluster.nodes[0].disk.spoil(end - BLOCK_BYTES);
+        }
+    }
+    let lost: u64 = firsts().count() as u64;
+    let damage: DamageCounts = scrub(&mut cluster, 0);
+    assert_eq!(
+        (damage.unrepairable, cluster.nodes[0].is_startable),
+        (lost + 1, Some(true)),
+        "{}",
+        cluster.describe_space()
+    );
 }
 
 #[test]

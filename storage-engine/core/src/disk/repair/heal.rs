@@ -17,7 +17,7 @@ pub const WRITE_BACKS_MAX: usize = 2;
 /// Write-backs that wait, for their frame to be vouched for or for the ones before: 16 MiB. What is beyond is repaired
 /// when it is read the next time.
 const WAITING_MAX: usize = 4096;
-/// Unreadable blocks that are remembered until their segments die. A scrub finds the others before a start would.
+/// Unreadable blocks that are remembered until their segments die. The others are left to the scrub of the unused space.
 const UNREADABLE_MAX: usize = 1 << 16;
 
 struct Heal {
@@ -117,14 +117,16 @@ impl Shared {
     }
 
     /// Clears the unreadable blocks of a dead segment, which keeps it from becoming free meanwhile. A start reads free segments, and
-    /// refuses the disk for a read error in one.
-    pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) {
+    /// refuses the disk for a read error in one. Returns whether there are none.
+    pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) -> bool {
+        let has_none: bool = self.repairs.healing.unreadable.range(blocks.clone()).next().is_none();
         while self.repairs.healing.waiting.len() < WAITING_MAX
             && let Some(&block) = self.repairs.healing.unreadable.range(blocks.clone()).next()
         {
             self.repairs.healing.unreadable.remove(&block);
             self.clear_block(block);
         }
+        has_none
     }
 
     /// Starts the write-backs that may go now.

@@ -13,6 +13,9 @@
 //! That *round* is repeated until it finds nothing, so every repair is read back. After a clean scrub, a start succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
+//! The space that a start searches moves on with the log, over sectors that no pass has read. So a short pass reads it again before the
+//! engine stops.
+//!
 //! # Why it is safe
 //! It reads the locations in the map, and a block stays intact until its segment is reused. Location and checksum are taken together,
 //! so a block that is overwritten meanwhile is compared with its old checksum. The repair module explains why writing back is safe.
@@ -54,7 +57,7 @@ use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 use ending::Ending;
-use pass::{Batch, Found, Pass, READ_BYTES_MIN, ScrubStep};
+use pass::{Batch, Found, Pass, READ_BYTES_MIN, Scope, ScrubStep};
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use structures::Structures;
 use superblocks::SuperblockScrub;
@@ -122,7 +125,7 @@ impl Scrub {
         };
         let origin: ScrubPlace = ScrubPlace::in_volume(group, Lba(0));
         Self {
-            pass: Some(Pass::new(shared, origin, u64::MAX, Some(group))),
+            pass: Some(Pass::new(shared, origin, u64::MAX, Scope::Replica(group))),
             serial,
             ..Self::new(settings, shared.now)
         }
@@ -145,6 +148,7 @@ impl Scrub {
     /// Somebody asks for a pass, for another pace, or for the end of it.
     pub(crate) fn ask(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
         match (request, &mut self.pass) {
+            (ScrubRequest::Begin { .. }, Some(pass)) if pass.scope == Scope::BeforeStop => {}
             (ScrubRequest::Begin { bytes_per_s }, Some(pass)) => {
                 pass.bytes_per_s = bytes_per_s.unwrap_or(pass.bytes_per_s);
                 pass.next = shared.now;
@@ -156,6 +160,12 @@ impl Scrub {
                 self.begin(shared, groups, bytes_per_s.or(set).unwrap_or(ASKED_BYTES_PER_S));
             }
             (ScrubRequest::Stop, pass) => *pass = None,
+            (ScrubRequest::BeforeStop, pass) => {
+                let nowhere: ScrubPlace = ScrubPlace::in_volume(GroupId(0), Lba(0));
+                let short: &mut Pass = pass.insert(Pass::new(shared, nowhere, u64::MAX, Scope::BeforeStop));
+                (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(shared)));
+                self.superblocks.begin(shared);
+            }
         }
     }
 
@@ -168,7 +178,7 @@ impl Scrub {
             .map_or((GroupId(0), 0), |(number, group)| (*number, group.map().size_blocks()));
         let origin = ScrubPlace::in_volume(group, Lba(shared.random_below(size)));
         self.due = now.after(self.settings.every.max(EVERY_MIN));
-        let mut pass: Pass = Pass::new(shared, origin, bytes_per_s, None);
+        let mut pass: Pass = Pass::new(shared, origin, bytes_per_s, Scope::Disk);
         pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
         self.pass = Some(pass);
         self.superblocks.damage = DamageCounts::default();
@@ -224,7 +234,9 @@ impl Scrub {
             return;
         }
         let stretches = match pass.next_stretches(groups) {
-            Ok(stretches) if stretches.is_empty() && pass.only.is_none() => return self.begin_round(shared, true),
+            Ok(stretches) if stretches.is_empty() && pass.scope == Scope::Disk => {
+                return self.begin_round(shared, true);
+            }
             Ok(stretches) if stretches.is_empty() => {
                 pass.step = ScrubStep::Ending(Ending::new(now));
                 return;
@@ -276,9 +288,11 @@ impl Scrub {
             pass.next = shared.now.after(POLL_AFTER);
             return;
         };
-        if matches!(pass.step, ScrubStep::Settling(_)) {
+        if pass.scope == Scope::BeforeStop {
+            (pass.unused, pass.step) = (Some(UnusedScrub::from_end_of_log(shared)), ScrubStep::Ready);
+        } else if matches!(pass.step, ScrubStep::Settling(_)) {
             (pass.structures, pass.step) = (Some(Structures::new(shared)), ScrubStep::Ready);
-        } else if is_repaired && pass.only.is_none() {
+        } else if is_repaired && pass.scope == Scope::Disk {
             (pass.unused, pass.step) = (Some(UnusedScrub::new(shared)), ScrubStep::Ready);
         } else {
             self.end(shared, Fitness::NotReplaced, stopped);
@@ -286,7 +300,7 @@ impl Scrub {
     }
 
     fn end(&mut self, shared: &mut Shared, fitness: Fitness, stopped: u64) {
-        let Some(pass) = self.pass.take().filter(|pass| pass.only.is_none()) else {
+        let Some(pass) = self.pass.take().filter(|pass| pass.scope == Scope::Disk) else {
             return;
         };
         if pass.overflows_before == shared.repairs.lost.overflows() {
@@ -379,7 +393,7 @@ impl Scrub {
             batch.stretches.pop_front();
         }
         let blocks = pass.blocks - before;
-        if blocks > 0 && pass.only.is_none() {
+        if blocks > 0 && pass.scope == Scope::Disk {
             shared.report(Report::Scrubbed { blocks, is_over: false });
         }
         let Some((stretch, found)) = batch.stretches.front_mut() else {
@@ -393,7 +407,7 @@ impl Scrub {
             Found::Nothing | Found::Whole => None,
         });
         self.serial += 1;
-        let (serial, is_verifying): (u64, bool) = (self.serial, pass.only.is_some());
+        let (serial, is_verifying): (u64, bool) = (self.serial, pass.scope != Scope::Disk);
         pass.step = ScrubStep::Repairing(batch);
         group.find_lost(shared, &loss, Consumer::Scrub { serial, is_verifying });
     }

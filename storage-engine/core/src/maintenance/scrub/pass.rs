@@ -60,11 +60,20 @@ pub(super) enum ScrubStep {
     Ending(Ending),
 }
 
+/// What a pass reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Disk,
+    /// The blocks of one replica, which it verifies.
+    Replica(GroupId),
+    /// Only the superblocks and the unused space.
+    BeforeStop,
+}
+
 pub(super) struct Pass {
     began: Timestamp,
     pub(super) bytes_per_s: u64,
-    /// The one replica that it verifies, if it is not of the whole disk.
-    pub(super) only: Option<GroupId>,
+    pub(super) scope: Scope,
     /// While they are read.
     pub(super) structures: Option<Structures>,
     pub(super) unused: Option<UnusedScrub>,
@@ -95,11 +104,11 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(shared: &Shared, origin: ScrubPlace, bytes_per_s: u64, only: Option<GroupId>) -> Self {
+    pub(super) fn new(shared: &Shared, origin: ScrubPlace, bytes_per_s: u64, scope: Scope) -> Self {
         Self {
             began: shared.now,
             bytes_per_s,
-            only,
+            scope,
             structures: None,
             unused: None,
             rounds: 0,
@@ -127,7 +136,10 @@ impl Pass {
         &mut self,
         groups: &BTreeMap<GroupId, Group>,
     ) -> Result<Vec<ScrubStretch>, MissingLeaves> {
-        let last: GroupId = self.only.unwrap_or(GroupId(u64::MAX));
+        let last: GroupId = match self.scope {
+            Scope::Replica(group) => group,
+            Scope::Disk | Scope::BeforeStop => GroupId(u64::MAX),
+        };
         loop {
             let mut stretches: Vec<ScrubStretch> = Vec::new();
             let (mut from, mut left) = (self.at, BLOCKS_MAX);
@@ -151,7 +163,7 @@ impl Pass {
                 left = left.saturating_sub(stretch.crcs.len());
                 stretches.push(stretch);
             }
-            if !stretches.is_empty() || self.has_wrapped || self.only.is_some() {
+            if !stretches.is_empty() || self.has_wrapped || self.scope != Scope::Disk {
                 return Ok(stretches);
             }
             self.has_wrapped = true;
@@ -168,7 +180,7 @@ impl Pass {
     pub(super) fn yield_to_clients(&mut self, shared: &Shared) {
         let took: Duration = shared.now.since(self.read_at);
         let has_clients: bool = shared.throttle.has_clients(shared.now)
-            && self.only.is_none()
+            && self.scope == Scope::Disk
             && !mutated!(shared.seeded, ScrubIgnoresClients);
         if has_clients {
             self.next = self.next.max(shared.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));

@@ -9,7 +9,8 @@
 //! in case the log moves on.
 //!
 //! The search changes with every checkpoint, so this is the last part of a pass. A repair takes another checkpoint, and may
-//! leave its bad block in a segment that is searched next. So the part is repeated until it can read everything.
+//! leave its bad block in a segment that is searched next. So the part is repeated until it can read everything. The log moves only
+//! after a round that has retired no free segment: it would pass over that one, into a segment that nothing has read.
 //!
 //! # Why the zeros are safe
 //! They go only to a block that has just failed twice on its own, and only to one of these:
@@ -55,6 +56,11 @@ pub(super) struct UnusedScrub {
     pub(super) has_found: bool,
     /// Such a block is in a free segment that cannot be spared now.
     pub(super) is_withheld: bool,
+    has_retired: bool,
+    /// Whether it ends at a finding, without the rest of the recovery.
+    is_hurried: bool,
+    /// The offsets of such blocks in the log's segments.
+    in_log: Vec<u64>,
 }
 
 impl UnusedScrub {
@@ -69,21 +75,35 @@ impl UnusedScrub {
             probed: BTreeSet::new(),
             has_found: false,
             is_withheld: false,
+            has_retired: false,
+            is_hurried: false,
+            in_log: Vec::new(),
         };
         if mutated!(shared.seeded, ScrubSkipsUnused) {
             return scrub;
         }
         scrub.drive(|recovery, mut ids, out| recovery.start(&mut ids, out));
         // The recovery searches the next free segment. The second takes its place if the log moves on.
-        if let Some(segment) = shared.log.free_segments_in_order().nth(1) {
-            let (first, end): (u64, u64) = (geometry.segment_offset(segment), geometry.segment_end(segment));
-            for offset in (first..end).step_by(READ_BYTES_MAX as usize) {
-                let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
-                scrub
-                    .reads
-                    .push_back((ReadRange { offset, length }, Purpose::NextSegment));
-            }
-        }
+        let second: Option<u32> = shared.log.free_segments_in_order().nth(1);
+        let begins = second.map(|segment| geometry.segment_offset(segment));
+        scrub
+            .reads
+            .extend(begins.into_iter().flat_map(|offset| rest_of_segment(shared, offset)));
+        scrub
+    }
+
+    /// The same, but what has most likely changed since the last pass comes first: the time may not be enough for all.
+    pub(super) fn from_end_of_log(shared: &Shared) -> Self {
+        let mut scrub: Self = Self::new(shared);
+        let next = shared.log.free_segments_in_order().take(1);
+        let begins = shared
+            .log
+            .end()
+            .into_iter()
+            .chain(next.map(|segment| shared.config.geometry.segment_offset(segment)));
+        let first = begins.flat_map(|offset| rest_of_segment(shared, offset));
+        scrub.reads = first.chain(scrub.reads).collect();
+        scrub.is_hurried = true;
         scrub
     }
 
@@ -111,11 +131,18 @@ impl UnusedScrub {
         match (result, purpose) {
             (Ok(_) | Err(DiskFault::Short { .. }), _) => {}
             (Err(_), Purpose::Probe(1)) => self.reads.push_front((range, Purpose::Probe(2))),
+            (Err(_), Purpose::Probe(_)) if shared.log.ordinal(range.offset).is_some() => {
+                self.has_found = true;
+                self.in_log.push(range.offset);
+            }
             (Err(fault), Purpose::Probe(_)) => {
                 self.has_found = true;
                 replace(shared, range.offset, fault);
-                let segment: u32 = shared.segments.segment_of(range.offset / BLOCK_BYTES);
-                self.is_withheld |= shared.segments.role(segment) == Role::Free;
+                let role: Role = shared
+                    .segments
+                    .role(shared.segments.segment_of(range.offset / BLOCK_BYTES));
+                self.is_withheld |= role == Role::Free;
+                self.has_retired |= matches!(role, Role::Dead(_));
             }
             (Err(_), Purpose::Recovery(_) | Purpose::NextSegment) => {
                 let offsets = (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize);
@@ -129,14 +156,25 @@ impl UnusedScrub {
                 drop(recovery.completed(io, result.clone(), &mut ids, out, &mut Discard));
             });
         }
+        if self.is_hurried && self.has_found && matches!(self.reads.front(), Some((_, Purpose::Recovery(_)))) {
+            self.reads.clear();
+        }
+        if self.reads.is_empty() && !self.has_retired {
+            self.in_log.drain(..).for_each(|offset| shared.header_damaged(offset));
+        }
     }
 }
 
-/// Sees to it that a start does not meet this unreadable block.
+fn rest_of_segment(shared: &Shared, from: u64) -> impl Iterator<Item = (ReadRange, Purpose)> {
+    let end: u64 = from + u64::from(shared.log.bytes_to_segment_end(from));
+    (from..end).step_by(READ_BYTES_MAX as usize).map(|offset| {
+        let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
+        (ReadRange { offset, length }, Purpose::NextSegment)
+    })
+}
+
+/// Sees to it that a start does not meet this unreadable block outside the log.
 fn replace(shared: &mut Shared, offset: u64, fault: &DiskFault) {
-    if shared.log.ordinal(offset).is_some() {
-        return shared.header_damaged(offset);
-    }
     let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
     let is_header: bool = offset == shared.config.geometry.segment_offset(segment);
     if retire_if_free(shared, segment) || (is_header && shared.segments.role(segment) != Role::Free) {
