@@ -267,7 +267,8 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
 fn a_bad_block_in_every_segment_does_not_stop_collection() {
     const BLOCKS: u64 = 15_000;
     const STRIDE: u64 = 250;
-    for (nodes, is_readable) in [(1, true), (1, false), (3, true), (3, false)] {
+    // The last is a scratch: so many segments are wholly unreadable as well.
+    for (nodes, is_readable, scratched) in [(1, true, 0), (1, false, 0), (3, true, 0), (3, false, 0), (1, false, 5)] {
         let mut cluster: Cluster = Cluster::new(Setup {
             nodes,
             disk_bytes: 96 << 20,
@@ -286,6 +287,11 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
                 false => cluster.nodes[0].disk.spoil(place),
             }
         }
+        let geometry = cluster.nodes[0].config.geometry;
+        let scratch: Range<u64> = geometry.segment_offset(2)..geometry.segment_offset(2 + scratched);
+        scratch
+            .step_by(BLOCK_SIZE as usize)
+            .for_each(|offset| cluster.nodes[0].disk.spoil(offset));
         // A third of every segment at a time, so that each victim has much to move.
         let began: u64 = cluster.now;
         for (part, first) in (0..12).flat_map(|part| strides().map(move |first| (part % 3, first))) {
@@ -294,7 +300,7 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
             assert_eq!(
                 reply,
                 Some(Ok(BlockReply::Done)),
-                "{nodes} {is_readable}: {}",
+                "{nodes} {is_readable} {scratched}: {}",
                 cluster.describe_space()
             );
         }

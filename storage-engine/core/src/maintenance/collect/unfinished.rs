@@ -10,7 +10,8 @@
 //!
 //! A read error may be the drive's, or its cable's, and pass. So each retry begins with a *control read* of a random block of the same
 //! segment, and an unreadable block is given up early only if it has failed in several retries in a row whose control reads succeeded.
-//! Several failed control reads in a row mean an outage, and nothing is given up early until the drive has had its time again.
+//! If the control reads of all damaged segments fail, many times in a row, the drive has an outage, and nothing is given up early until
+//! it has had its time again. A scratch does not look like that, because some segment still reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +35,7 @@ const LAST_ATTEMPTS: u32 = 16;
 /// Retries in a row with a successful control read, after which read errors are taken for the medium's.
 const CONTROLS_MIN: u32 = 4;
 /// Failed control reads in a row, in any segments, that are taken for an outage of the drive.
-const OUTAGE_CONTROLS: u32 = 4;
+const OUTAGE_CONTROLS: u32 = 16;
 
 /// Which blocks that no replica supplies are replaced by placeholders.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,9 +103,6 @@ impl Unfinished {
                 self.failed_controls.saturating_add(1)
             };
         }
-        if self.failed_controls >= OUTAGE_CONTROLS {
-            self.outage_at = Some(shared.now);
-        }
         let known: Option<&Attempt> = self.segments.get(&segment);
         let (before, controls): (u32, u32) = known.map_or((0, 0), |own| (own.late_count, own.controls));
         let attempt: Attempt = Attempt {
@@ -119,6 +117,9 @@ impl Unfinished {
             },
         };
         self.segments.insert(segment, attempt);
+        if self.failed_controls >= OUTAGE_CONTROLS && self.segments.values().all(|own| own.controls == 0) {
+            self.outage_at = Some(shared.now);
+        }
     }
 
     pub(super) fn has(&self, segment: u32) -> bool {
