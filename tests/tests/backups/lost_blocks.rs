@@ -108,6 +108,9 @@ fn a_refused_sleep_costs_no_later_backup_a_block_and_hinders_no_later_sleep() ->
         write_marked(cluster, "v", &[4])?;
         [3, 4].into_iter().try_for_each(|block| corrupt(cluster, block))?;
         refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        // An attachment makes the attempt obsolete.
+        write_marked(cluster, "v", &[5])?;
+        json(cluster, "collect vault")?;
         let next: Ran = backup(cluster, "create v --to vault --name next").run()?;
         let ranges: Value = json!([{"offset_bytes": 4 * 4096, "length_bytes": 4096}]);
         ensure!(next.json()?["backups"][0]["lost"] == ranges, "{}", next.text());

@@ -11,7 +11,7 @@ use cairn_backup_core::{Error, Hold, Repository, Result};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress, if_known};
-use crate::create::{KUBERNETES_LABEL, Made, Order};
+use crate::create::{KUBERNETES_LABEL, Order};
 use crate::latest::{Labels, LastBackup};
 use crate::snapshots::name_for;
 use crate::target::{IDLE_MAX, look};
@@ -143,14 +143,14 @@ impl Cluster {
             locked_until_unix_s: None,
             bytes_per_s: None,
             keeps_existing: true,
+            discards_incomplete: true,
         };
-        let mut made: Made = self.back_up(repository, &backup, progress)?.remove(0);
-        // An incomplete backup stays as the base of the next. One of an earlier attempt may be from before a repair.
-        if !made.is_new && !made.backup.manifest.lost.is_empty() {
-            delete_unless_locked(repository, &made.backup.id)?;
-            made = self.back_up(repository, &backup, progress)?.remove(0);
+        let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
+        if !manifest.lost.is_empty() {
+            // No volume sleeps in an incomplete backup, and an attempt after a repair would find it under the same name.
+            self.forget(repository, &id.volume, &id.name)?;
+            delete_unless_locked(repository, &id)?;
         }
-        let Committed { id, manifest, .. } = made.backup;
         refuse_losses(&order.volume, &manifest.lost)?;
         let hold: Hold = Hold::of_sleep(&id);
         repository.hold(&hold, &manifest)?;
