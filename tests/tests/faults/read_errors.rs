@@ -125,9 +125,9 @@ fn an_engine_that_stops_rewrites_what_its_next_start_could_not_read() -> Result<
     with_faulty_disk(|cluster, faulty| {
         let content: Vec<u8> = std::fs::read(&faulty.backing)?;
         // One block in each MiB that was never written, and the first superblock.
-        let is_blank = |offset: &u64| content[*offset as usize..][..4096] == [0; 4096];
-        let inner = (3 << 19..content.len() as u64 - (1 << 20)).step_by(1 << 20);
-        faulty.disk.spoil(inner.filter(is_blank).chain([0]).collect());
+        let blocks = (0..).step_by(4096).zip(content.chunks_exact(4096));
+        let blank = blocks.skip(384).step_by(256).filter(|(_, block)| *block == [0; 4096]);
+        faulty.disk.spoil(blank.map(|(offset, _)| offset).chain([0]).collect());
         cluster.engines[0].terminate(PATIENCE)?;
         let log: String = cluster.engines[0].log();
         if log.contains("stops before it has read") {
