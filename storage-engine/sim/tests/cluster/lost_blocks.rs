@@ -27,7 +27,7 @@ fn volume(setup: Setup) -> (Cluster, GroupSpec, DeviceId) {
     (cluster, spec, device)
 }
 
-fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
+pub fn write(cluster: &mut Cluster, device: DeviceId, blocks: Range<u64>) {
     let data: Bytes = vec![5; ((blocks.end - blocks.start) * BLOCK_BYTES) as usize].into();
     let offset: u64 = blocks.start * BLOCK_BYTES;
     assert_eq!(
@@ -68,22 +68,28 @@ fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option
     panic!("the scrub does not end");
 }
 
-fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
+/// A volume with a replica on each of so many disks of 96 MiB.
+pub fn on_small_disks(nodes: usize, blocks: u64) -> (Cluster, GroupSpec, DeviceId) {
     let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: 1,
+        nodes,
         disk_bytes: 96 << 20,
         segment_bytes: 2 << 20,
         ..Setup::new(1)
     });
-    let spec: GroupSpec = cluster.spec(VOLUME, 1024, 1);
+    let spec: GroupSpec = cluster.spec(VOLUME, blocks, nodes);
     cluster.create(&spec);
     let device: DeviceId = cluster.open(0, &spec);
+    (cluster, spec, device)
+}
+
+pub fn sole_replica() -> (Cluster, GroupSpec, DeviceId) {
+    let (mut cluster, spec, device) = on_small_disks(1, 1024);
     write(&mut cluster, device, 0..8);
     (cluster, spec, device)
 }
 
 /// Where the first node has a block, in bytes.
-fn place(cluster: &Cluster, lba: u64) -> u64 {
+pub fn place(cluster: &Cluster, lba: u64) -> u64 {
     match cluster.nodes[0]
         .core
         .as_ref()
@@ -97,24 +103,9 @@ fn place(cluster: &Cluster, lba: u64) -> u64 {
     }
 }
 
-fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
+pub fn is_readable(cluster: &mut Cluster, device: DeviceId, lba: u64) -> bool {
     let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, BLOCK_SIZE);
     cluster.call(0, device, BlockOp::Read { offset, length }).is_ok()
-}
-
-#[test]
-fn collection_does_not_give_up_a_block_for_read_errors_that_pass() {
-    let (mut cluster, _, device) = sole_replica();
-    let (corrupt, unreadable): (u64, u64) = (place(&cluster, 0), place(&cluster, 1));
-    cluster.nodes[0].disk.flip(corrupt);
-    cluster.nodes[0].disk.spoil(unreadable);
-    // Each pass leaves some blocks behind, so that no segment empties without collection.
-    for first in (8..408).step_by(2) {
-        write(&mut cluster, device, first..first + 256);
-    }
-    assert_ne!(place(&cluster, 0), corrupt, "nothing was collected");
-    cluster.nodes[0].disk.clear_unreadable();
-    assert!(is_readable(&mut cluster, device, 1));
 }
 
 #[test]
@@ -262,103 +253,6 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
     assert_eq!(cluster.nodes[leader].disk.read(offset, BLOCK_SIZE).unwrap(), data);
 }
 
-/// Each victim costs the space of its other blocks, and frees nothing until its last block has moved.
-#[test]
-fn a_bad_block_in_every_segment_does_not_stop_collection() {
-    const BLOCKS: u64 = 15_000;
-    const STRIDE: u64 = 250;
-    // The last is a scratch: so many segments are wholly unreadable as well.
-    for (nodes, is_readable, scratched) in [(1, true, 0), (1, false, 0), (3, true, 0), (3, false, 0), (1, false, 5)] {
-        let mut cluster: Cluster = Cluster::new(Setup {
-            nodes,
-            disk_bytes: 96 << 20,
-            segment_bytes: 2 << 20,
-            ..Setup::new(1)
-        });
-        let spec: GroupSpec = cluster.spec(VOLUME, BLOCKS, nodes);
-        cluster.create(&spec);
-        let device: DeviceId = cluster.open(0, &spec);
-        let strides = || (0..BLOCKS).step_by(STRIDE as usize);
-        strides().for_each(|first| write(&mut cluster, device, first..first + STRIDE));
-        let places: Vec<u64> = strides().map(|first| place(&cluster, first)).collect();
-        for &place in &places {
-            match is_readable {
-                true => cluster.nodes[0].disk.flip(place),
-                false => cluster.nodes[0].disk.spoil(place),
-            }
-        }
-        let geometry = cluster.nodes[0].config.geometry;
-        let scratch: Range<u64> = geometry.segment_offset(2)..geometry.segment_offset(2 + scratched);
-        scratch
-            .step_by(BLOCK_SIZE as usize)
-            .for_each(|offset| cluster.nodes[0].disk.spoil(offset));
-        // A third of every segment at a time, so that each victim has much to move.
-        let began: u64 = cluster.now;
-        for (part, first) in (0..12).flat_map(|part| strides().map(move |first| (part % 3, first))) {
-            let (offset, data): (u64, Bytes) = ((first + 1 + part * 83) * BLOCK_BYTES, vec![6; 83 << 12].into());
-            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(45));
-            assert_eq!(
-                reply,
-                Some(Ok(BlockReply::Done)),
-                "{nodes} {is_readable} {scratched}: {}",
-                cluster.describe_space()
-            );
-        }
-        assert!(cluster.now - began < 120 * SECOND, "each segment is waited for");
-        let failing: usize = strides()
-            .filter(|lba| !self::is_readable(&mut cluster, device, *lba))
-            .count();
-        assert_eq!(failing, if nodes == 1 { strides().count() } else { 0 });
-        // A start searches free segments, and would refuse the disk.
-        let disk = &cluster.nodes[0].disk;
-        let unreadable = places.iter().filter(|place| disk.read(**place, BLOCK_SIZE).is_err());
-        let kept: Vec<u64> = strides().map(|lba| place(&cluster, lba)).collect();
-        assert_eq!(unreadable.filter(|place| !kept.contains(place)).count(), 0, "{nodes}");
-    }
-}
-
-#[test]
-fn collection_gives_up_no_block_just_after_an_outage_of_the_drive() {
-    outlast_outage(|cluster, lbas| {
-        // The drive comes back, but for these blocks only some seconds later.
-        for lba in lbas {
-            let place: u64 = place(cluster, lba);
-            cluster.nodes[0].disk.spoil(place);
-        }
-        cluster.nodes[0].disk.read_errors_percent = 0;
-        cluster.run(Duration::from_secs(8));
-    });
-}
-
-#[test]
-fn collection_gives_up_no_block_however_long_the_whole_drive_fails_to_read() {
-    outlast_outage(|cluster, _| cluster.run(Duration::from_secs(3700)));
-}
-
-/// No read succeeds until a write has waited for 50 s. Then `meanwhile` gets the blocks that collection needs, and all errors end.
-fn outlast_outage(meanwhile: impl FnOnce(&mut Cluster, Range<u64>)) {
-    const COLD: u64 = 512;
-    let (mut cluster, _, device) = sole_replica();
-    // Each segment keeps a few live blocks.
-    let step = |cluster: &mut Cluster, number: u64| {
-        [(0, 100), (COLD + number, 1)].into_iter().all(|(first, blocks)| {
-            let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; blocks << 12].into());
-            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(50));
-            reply == Some(Ok(BlockReply::Done))
-        })
-    };
-    assert!((0..250).all(|number| step(&mut cluster, number)));
-    cluster.nodes[0].disk.read_errors_percent = 100;
-    let stalled: Option<u64> = (250..512).find(|number| !step(&mut cluster, *number));
-    let written: u64 = stalled.expect("writers never had to wait for collection");
-    meanwhile(&mut cluster, COLD..COLD + written);
-    cluster.nodes[0].disk.read_errors_percent = 0;
-    cluster.nodes[0].disk.clear_unreadable();
-    cluster.run(Duration::from_secs(20));
-    assert!((COLD..COLD + written).all(|lba| is_readable(&mut cluster, device, lba)));
-    assert!(step(&mut cluster, written));
-}
-
 #[test]
 fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
     let (mut cluster, spec, mut device) = sole_replica();
@@ -383,15 +277,7 @@ fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
 #[test]
 fn a_bad_sector_in_the_last_free_segments_fails_the_scrub_and_not_the_disk() {
     const BLOCKS: u64 = 15_104;
-    let mut cluster: Cluster = Cluster::new(Setup {
-        nodes: 1,
-        disk_bytes: 96 << 20,
-        segment_bytes: 2 << 20,
-        ..Setup::new(1)
-    });
-    let spec: GroupSpec = cluster.spec(VOLUME, BLOCKS, 1);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
+    let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
     let firsts = || (0..BLOCKS).step_by(256);
     firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
     // Collection waits for these blocks, so the overwrites use up the free segments.

@@ -17,6 +17,7 @@ mod catch_up;
 mod catch_up_state;
 mod checkpoints;
 mod clones;
+mod collection_damage;
 mod cut;
 mod damage;
 mod determinism;

@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 /// Findings that wait: the blocks of all repairs that can be under way.
 const WAITING_MAX: usize = 4096;
 /// Read errors of a cable, a controller or a hot drive end within this time, and leave the block intact.
-const READ_ERROR_PATIENCE: Duration = Duration::from_secs(3600);
+pub(crate) const READ_ERROR_PATIENCE: Duration = Duration::from_secs(3600);
 
 /// What was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,9 +89,9 @@ impl Shared {
         self.has_failed_for(block, PATIENCE)
     }
 
-    /// Whether a block that has just failed again may be given up for its space. Wrong bytes do not get better, but a read error may pass.
-    pub(crate) fn is_beyond_hope(&self, block: u64, is_readable: bool) -> bool {
-        self.has_failed_for(block, if is_readable { PATIENCE } else { READ_ERROR_PATIENCE })
+    /// Whether it has been failing for longer than a read error takes to pass.
+    pub(crate) fn is_long_unreadable(&self, block: u64) -> bool {
+        self.has_failed_for(block, READ_ERROR_PATIENCE)
     }
 
     fn has_failed_for(&self, block: u64, time: Duration) -> bool {

@@ -51,6 +51,7 @@
 //! found, nearby ones are coalesced into one read, and scattered ones are read concurrently. Blocks that wait to be written are copied
 //! out, so that a few of them do not pin large buffers.
 
+mod control;
 mod headroom;
 mod leaves;
 mod order;
@@ -77,9 +78,10 @@ use crate::group::{Moving, REPLY_ROOM_BLOCKS};
 use crate::log::Record;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
+use control::{Control, Readable};
 use headroom::Headroom;
 use leaves::{Groups, is_awaited, load_for};
-use unfinished::{Choice, Obstacle, Patience, Target, Unfinished};
+use unfinished::{Choice, Obstacle, Unfinished};
 use victim::Victim;
 
 /// Blocks that the names of a full batch take.
@@ -294,31 +296,25 @@ impl Collector {
                 || (shared.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
         let choice: Choice = self.unfinished.choose(shared, is_short);
         let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
-        let first = |segment: u32| Target {
-            segment,
-            patience: Patience::Full,
-        };
-        let next: Option<Target> = match choice {
-            Choice::Any => best(blocks, &is_left_alone).map(first),
+        let next: Option<u32> = match choice {
+            Choice::Any => best(blocks, &is_left_alone),
             Choice::Retry(retry) => Some(retry),
             Choice::Fitting(retry) => {
                 let spare: u64 = available.saturating_sub(shared.ledger.collection_floor()) as u64;
                 let room: u64 = self.head.left(segments) + spare * blocks;
-                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone)
-                    .map(first)
-                    .or(retry)
+                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone).or(retry)
             }
             Choice::Wait => None,
         };
-        self.victim = next.map(|Target { segment, patience }| {
+        self.victim = next.map(|segment| {
             let victim: Victim = Victim::segment(
                 segment,
                 shared.segments.role(segment),
                 shared.segments.blocks_of(segment),
             );
-            match self.unfinished.is_damaged(segment) {
-                true => victim.retried(patience, shared.random_below(blocks)),
-                false => victim,
+            match self.unfinished.begin_retry(segment, now, is_short) {
+                Some(patience) => victim.retried(patience, Control::new(shared, segment)),
+                None => victim,
             }
         });
         if self.victim.is_none() {
@@ -492,7 +488,8 @@ impl Collector {
         let Some(Victim {
             segment: Some(segment),
             is_damaged,
-            is_drive_reading,
+            has_failed,
+            control,
             ..
         }) = self.victim.take()
         else {
@@ -504,7 +501,8 @@ impl Collector {
                 false if shared.discarded.has_leaked && shared.discarded.is_empty() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
-            return self.unfinished.note(shared, segment, obstacle, is_drive_reading);
+            let readable: Option<Readable> = control.and_then(Control::result).filter(|_| has_failed);
+            return self.unfinished.note(shared, segment, obstacle, readable);
         }
         shared.report(Report::Collected(CollectionReport {
             segments: 1,

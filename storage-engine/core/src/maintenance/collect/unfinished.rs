@@ -1,6 +1,6 @@
 //! Victims that garbage collection could not empty, and what it does when they have used up its reserve.
 //!
-//! A victim with a corrupt block costs the space of its other blocks, and frees none until that block is repaired or given up. With
+//! A victim with a corrupt block costs the space of its other blocks, and frees none until that block is repaired or replaced. With
 //! such a block in every segment, collection would run out of space to move even the last blocks. So once it is *short* (fewer segments
 //! are free, or about to be, than the ledger reserves, or a write waits and no other victim is left), it takes no new victim
 //! and retries the damaged ones. Each that it empties gives a whole segment back.
@@ -8,15 +8,21 @@
 //! Writers wait meanwhile, so a block that no replica supplies gets less time ([`Patience`]). If the retries do not help, a new victim
 //! is taken only if all of it fits. So there is always a victim whose remainder can be moved.
 //!
-//! A read error may be the drive's, or its cable's, and pass. So each retry begins with a *control read* of a random block of the same
-//! segment, and an unreadable block is given up early only if it has failed in several retries in a row whose control reads succeeded.
-//! If the control reads of all damaged segments fail, many times in a row, the drive has an outage, and nothing is given up early until
-//! it has had its time again. A scratch does not look like that, because some segment still reads.
+//! A read error may pass, and a placeholder would then have destroyed an intact block. So only time in which [control
+//! reads](super::control) succeed counts against an unreadable block, and an outage starts the count again. The block is replaced:
+//! - after an hour in which the drive could be read;
+//! - after 30 s in which its own segment could be read and a write has waited. That shows bad sectors, so in the next minute other
+//!   segments get only a few retries. Otherwise a disk with many would stall its writers again for each of them.
+//!
+//! A segment of which nothing can be read gets its hour even if writes fail meanwhile. It may lie on a part of a compound device that is
+//! away, and holds thousands of blocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::control::{Readable, Uptime};
 use crate::disk::Shared;
+use crate::disk::repair::findings::READ_ERROR_PATIENCE;
 use crate::disk::space::segments::Role;
 use crate::time::Timestamp;
 
@@ -32,20 +38,18 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 /// Attempts without patience, after which a segment no longer keeps new victims back.
 const LAST_ATTEMPTS: u32 = 16;
-/// Retries in a row with a successful control read, after which read errors are taken for the medium's.
-const CONTROLS_MIN: u32 = 4;
-/// Failed control reads in a row, in any segments, that are taken for an outage of the drive.
-const OUTAGE_CONTROLS: u32 = 16;
 
-/// Which blocks that no replica supplies are replaced by placeholders.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
-    /// Only those that have been failing for long.
-    Full,
-    /// Also those with wrong bytes, which do not get better.
-    ForReadErrors,
-    /// All.
-    None,
+/// Which blocks that no replica supplies are replaced by placeholders sooner or later. Wrong bytes always are, later.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Patience {
+    /// Blocks with wrong bytes, at once: they do not get better.
+    pub(super) is_short: bool,
+    /// Unreadable blocks, at once, if the segment can still be read.
+    pub(super) has_bad_sectors: bool,
+    /// Blocks that have been unreadable for an hour, if the drive can still be read.
+    pub(super) has_drive_been_up: bool,
+    /// None, and none is read, unless the segment can be read again.
+    pub(super) is_probe: bool,
 }
 
 /// Why a victim still has live blocks.
@@ -62,22 +66,16 @@ struct Attempt {
     obstacle: Obstacle,
     /// Since writers have waited for too long.
     late_count: u32,
-    /// How many of the last attempts in a row had a successful control read.
-    controls: u32,
-}
-
-/// A segment to collect.
-pub(super) struct Target {
-    pub(super) segment: u32,
-    pub(super) patience: Patience,
+    segment_uptime: Uptime,
+    drive_uptime: Uptime,
 }
 
 /// What to collect next.
 pub(super) enum Choice {
     Any,
-    Retry(Target),
+    Retry(u32),
     /// A victim whose live blocks all fit, or else this retry.
-    Fitting(Option<Target>),
+    Fitting(Option<u32>),
     Wait,
 }
 
@@ -88,48 +86,57 @@ pub(super) struct Unfinished {
     stalled_since: Option<Timestamp>,
     /// When a shortage was last seen to last too long.
     late_at: Option<Timestamp>,
-    /// How many of the last control reads in a row have failed.
-    failed_controls: u32,
-    /// When they last showed an outage.
-    outage_at: Option<Timestamp>,
+    /// When read errors were last waited out in a segment that could be read.
+    bad_sectors_at: Option<Timestamp>,
 }
 
 impl Unfinished {
-    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, is_drive_reading: Option<bool>) {
-        if let Some(is_reading) = is_drive_reading {
-            self.failed_controls = if is_reading {
-                0
-            } else {
-                self.failed_controls.saturating_add(1)
-            };
-        }
+    /// `readable` is the result of the control reads, if the attempt was a retry and has met read errors.
+    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, readable: Option<Readable>) {
         let known: Option<&Attempt> = self.segments.get(&segment);
-        let (before, controls): (u32, u32) = known.map_or((0, 0), |own| (own.late_count, own.controls));
+        let before: u32 = known.map_or(0, |own| own.late_count);
+        let (mut segment_uptime, mut drive_uptime): (Uptime, Uptime) = Default::default();
+        if let Some((known, readable)) = known.zip(readable) {
+            (segment_uptime, drive_uptime) = (known.segment_uptime, known.drive_uptime);
+            segment_uptime.note(shared.now, readable == Readable::Segment);
+            drive_uptime.note(shared.now, readable != Readable::Nothing);
+        }
         let attempt: Attempt = Attempt {
             epoch: shared.segments.epoch(segment),
             at: shared.now,
             obstacle,
             late_count: if self.late_at.is_some() { before + 1 } else { 0 },
-            controls: if is_drive_reading == Some(true) {
-                controls.saturating_add(1)
-            } else {
-                0
-            },
+            segment_uptime,
+            drive_uptime,
         };
         self.segments.insert(segment, attempt);
-        if self.failed_controls >= OUTAGE_CONTROLS && self.segments.values().all(|own| own.controls == 0) {
-            self.outage_at = Some(shared.now);
+    }
+
+    /// For the retry of a damaged segment that begins now. `None` for any other segment.
+    pub(super) fn begin_retry(&mut self, segment: u32, now: Timestamp, is_short: bool) -> Option<Patience> {
+        let own: &Attempt = self
+            .segments
+            .get(&segment)
+            .filter(|own| own.obstacle == Obstacle::Damage)?;
+        if self.has_stalled_too_long(now) && own.segment_uptime.is_at_least(STALL_MAX, now) {
+            self.bad_sectors_at = Some(now);
         }
+        let is_known: bool = self.bad_sectors_at.is_some_and(|at| now.since(at) <= STALL_MEMORY);
+        let has_drive_been_up: bool = own.drive_uptime.is_at_least(READ_ERROR_PATIENCE, now);
+        Some(Patience {
+            is_short,
+            has_bad_sectors: is_short && is_known && own.segment_uptime.is_at_least(Duration::ZERO, now),
+            has_drive_been_up,
+            is_probe: !has_drive_been_up && !own.segment_uptime.is_worth_trying(),
+        })
+    }
+
+    fn has_stalled_too_long(&self, now: Timestamp) -> bool {
+        self.stalled_since.is_some_and(|at| now.since(at) >= STALL_MAX)
     }
 
     pub(super) fn has(&self, segment: u32) -> bool {
         self.segments.contains_key(&segment)
-    }
-
-    pub(super) fn is_damaged(&self, segment: u32) -> bool {
-        self.segments
-            .get(&segment)
-            .is_some_and(|own| own.obstacle == Obstacle::Damage)
     }
 
     pub(super) fn has_damaged(&self) -> bool {
@@ -157,20 +164,15 @@ impl Unfinished {
         if shared.is_first_waiter_blocked() {
             self.stalled_since.get_or_insert(now);
         }
-        let is_late: bool = self.late_at.is_some() || self.stalled_since.is_some_and(|at| now.since(at) >= STALL_MAX);
+        let is_late: bool = self.late_at.is_some() || self.has_stalled_too_long(now);
         self.late_at = is_late.then_some(now);
-        let may_give_up: bool = is_late && self.outage_at.is_none_or(|at| now.since(at) >= STALL_MAX);
         let if_due = |(&segment, own): (&u32, &Attempt)| {
             // Without a waiting write, there is no reason to read the segment four times a second for an hour.
             let is_due: bool = match self.stalled_since {
                 Some(_) => now.since(own.at) >= RETRY_AFTER,
                 None => !own.is_recent(now),
             };
-            let patience: Patience = match may_give_up && own.controls >= CONTROLS_MIN {
-                true => Patience::None,
-                false => Patience::ForReadErrors,
-            };
-            is_due.then_some(Target { segment, patience })
+            is_due.then_some(segment)
         };
         let hopeful = damaged().filter(|(_, own)| own.late_count < LAST_ATTEMPTS || !own.is_recent(now));
         match hopeful.min_by_key(|(_, own)| own.at) {

@@ -21,6 +21,7 @@ use cairn_format::peer::RepairSource;
 use cairn_format::portion::RowContent;
 use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
+use super::control::{Control, Readable};
 use super::headroom::Headroom;
 use super::leaves::{Groups, is_awaited, load_for};
 use super::unfinished::Patience;
@@ -68,7 +69,7 @@ pub(super) struct Victim {
     /// What was read last: the disk's blocks that it starts at, and its bytes.
     stretches: Vec<(u64, Bytes)>,
     /// A read of live blocks has failed: from the next one on each is read by itself.
-    has_failed: bool,
+    pub(super) has_failed: bool,
     reads_apart: bool,
     /// Live blocks with their data.
     pub(super) batch: Vec<(Moving, Bytes)>,
@@ -77,10 +78,8 @@ pub(super) struct Victim {
     pub(super) batch_max: u64,
     pub(super) is_damaged: bool,
     patience: Patience,
-    /// The block of a retry's control read, until that has ended.
-    control: Option<u64>,
-    /// Whether that read has succeeded.
-    pub(super) is_drive_reading: Option<bool>,
+    /// Only a retry has them.
+    pub(super) control: Option<Control>,
 }
 
 impl Victim {
@@ -101,18 +100,16 @@ impl Victim {
             batch: Vec::new(),
             batch_max: MOVED_BLOCKS_MAX as u64,
             is_damaged: false,
-            patience: Patience::Full,
+            patience: Patience::default(),
             control: None,
-            is_drive_reading: None,
         }
     }
 
-    /// A segment that is tried again, after a control read of its block at this place.
-    pub(super) fn retried(self, patience: Patience, place: u64) -> Self {
-        let control: Option<u64> = Some(self.at + place);
+    /// A segment that is tried again, after its control reads.
+    pub(super) fn retried(self, patience: Patience, control: Control) -> Self {
         Self {
             patience,
-            control,
+            control: Some(control),
             ..self
         }
     }
@@ -169,7 +166,7 @@ impl Victim {
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
     pub(super) fn next_reads(&mut self, shared: &Shared) -> Vec<DiskRun> {
-        if let Some(block) = self.control {
+        if let Some(block) = self.control.and_then(Control::next_block) {
             return vec![DiskRun::new(block, 1)];
         }
         let blocks_max = Headroom::of(shared).read_blocks_max();
@@ -214,8 +211,12 @@ impl Victim {
         block: u64,
         result: Result<Bytes, DiskFault>,
     ) {
-        if self.control.take().is_some() {
-            self.is_drive_reading = Some(result.is_ok());
+        if let Some(control) = self.control.filter(|control| control.next_block().is_some()) {
+            let control: Control = control.after_read(result.is_ok());
+            if self.patience.is_probe && control.result().is_some_and(|readable| readable != Readable::Segment) {
+                (self.at, self.search, self.is_damaged, self.has_failed) = (self.end, Search::Done, true, true);
+            }
+            self.control = Some(control);
             return;
         }
         let is_looking = self.wanted.is_empty() && block == self.at;
@@ -450,10 +451,11 @@ impl Victim {
         if is_replaced {
             shared.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = match (self.patience, data.is_some()) {
-            (_, false) if self.is_drive_reading != Some(true) => false,
-            (Patience::None, _) | (Patience::ForReadErrors, true) => true,
-            (_, is_readable) => self.segment.is_some() && shared.is_beyond_hope(moving.from, is_readable),
+        let is_in_the_way: bool = match (&data, self.control.and_then(Control::result)) {
+            (Some(_), _) => self.patience.is_short || (self.segment.is_some() && shared.has_long_failed(moving.from)),
+            (None, None | Some(Readable::Nothing)) => false,
+            (None, Some(Readable::Segment)) if self.patience.has_bad_sectors => true,
+            (None, Some(_)) => self.patience.has_drive_been_up && shared.is_long_unreadable(moving.from),
         };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
