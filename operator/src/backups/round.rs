@@ -75,7 +75,6 @@ fn back_up(
         bytes_per_s: bytes_per_s(plan),
         // Another pod may have made them.
         keeps_existing: true,
-        discards_incomplete: false,
     };
     let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
     let with_hooks: AroundCut<'_> = &|cut| {

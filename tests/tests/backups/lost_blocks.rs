@@ -122,6 +122,25 @@ fn a_refused_sleep_costs_no_later_backup_a_block_and_hinders_no_later_sleep() ->
 }
 
 #[test]
+fn a_sleep_that_is_refused_after_its_backup_costs_no_later_backup_a_block() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write_marked(cluster, "v", &[3])?;
+        json(cluster, "create v --to vault")?;
+        write_marked(cluster, "v", &[4])?;
+        // The sleep's incremental backup does not read it, but the comparison does.
+        corrupt(cluster, 3)?;
+        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        write_marked(cluster, "v", &[5])?;
+        json(cluster, "collect vault")?;
+        json(cluster, "create v --to vault --name next")?;
+        json(cluster, "restore vault/v@next restored --replicas 1")?;
+        lacks(cluster, "restored", &[3, 4, 5], &[])
+    })
+}
+
+#[test]
 fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<()> {
     with_fresh(&options(), |cluster| {
         add_vault(cluster)?;

@@ -40,8 +40,6 @@ pub struct Order {
     pub bytes_per_s: Option<u64>,
     /// Whether it is a success that all of them are there already.
     pub keeps_existing: bool,
-    /// Whether the caller deletes an incomplete backup. The snapshot of its base then stays, for the next one.
-    pub discards_incomplete: bool,
 }
 
 /// A volume's backup.
@@ -331,9 +329,6 @@ impl Cluster {
                 .map(|error| format!("it does not count for its quota yet: {error}")),
         );
         made.warnings.extend(memory_warning(&made.manifest));
-        if order.discards_incomplete && !made.manifest.lost.is_empty() {
-            return Ok(made);
-        }
         let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
         made.warnings.extend(
             ended

@@ -143,7 +143,6 @@ impl Cluster {
             locked_until_unix_s: None,
             bytes_per_s: None,
             keeps_existing: true,
-            discards_incomplete: true,
         };
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
         if !manifest.lost.is_empty() {

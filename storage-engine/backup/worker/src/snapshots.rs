@@ -183,7 +183,8 @@ impl Cluster {
     pub(crate) fn prune(&self, repository: &Repository, newest: &api::Snapshot) -> Result<()> {
         let name = |id: &BackupId| name_for(repository, &id.name);
         let unfinished: BTreeSet<String> = repository.unfinished(&newest.volume)?.iter().map(name).collect();
-        let mut committed: BTreeSet<String> = repository.backups(Some(&newest.volume))?.iter().map(name).collect();
+        let backups: BTreeSet<BackupId> = repository.backups(Some(&newest.volume))?;
+        let mut committed: BTreeSet<String> = backups.iter().map(name).collect();
         committed.extend(repository.missing(Some(&newest.volume))?.keys().map(name));
         let mut earlier: Vec<api::Snapshot> = self.snapshots(repository, &newest.volume)?;
         earlier.retain(|snapshot| snapshot.index < newest.index);
@@ -202,8 +203,15 @@ impl Cluster {
             running.extend(young.map(|snapshot| snapshot.name.clone()));
             doomed = surplus(newest, &earlier, [&committed, &unfinished, &running]);
         }
+        // A sleep that fails loses its snapshot. The next backup then needs this base, which may have blocks that the volume has lost.
+        let lasting: BTreeSet<String> = backups.iter().filter(|id| !id.is_of_sleep()).map(name).collect();
+        let base: Option<&api::Snapshot> = [newest]
+            .into_iter()
+            .chain(&earlier)
+            .find(|own| lasting.contains(&own.name));
         doomed
             .into_iter()
+            .filter(|snapshot| base.is_none_or(|base| base.name != snapshot.name))
             .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))
     }
 }

@@ -44,7 +44,7 @@ async fn order(
             "it is attached: disconnect its client, or run `cairn volume detach`",
         )));
     }
-    // Sleep drops the checksums by which they could be repaired, and the replicas that list them. A backup's snapshot goes anyway.
+    // Sleep drops the checksums by which they could be repaired, and the replicas that list them. Losses in snapshots do not count: only backups have any here, and sleep deletes those.
     if status
         .lost
         .as_ref()

@@ -99,7 +99,7 @@ pub fn preview_release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Op
 /// Makes ordinary volumes of them. Those of a standby go back to their last complete round, whose snapshots' time is returned.
 pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
     // What is going to be refused must leave the copy as it is.
-    last_round(site, &fenced(site, volumes)?)?;
+    preview_release(site, volumes)?;
     // A worker checks membership after taking a token. So it never uses one that is later than those taken below.
     if !Mutation::DismissedLast.is_on() {
         volumes.iter().try_for_each(|volume| site.dismiss(volume))?;
