@@ -128,12 +128,14 @@ fn a_sleep_that_is_refused_after_its_backup_costs_no_later_backup_a_block() -> R
         typed(cluster, "volume create v --size 1MiB --replicas 1")?;
         write_marked(cluster, "v", &[3])?;
         json(cluster, "create v --to vault")?;
+        let labels: Value = typed(cluster, "volume show v")?["labels"].take();
         write_marked(cluster, "v", &[4])?;
         // The sleep's incremental backup does not read it, but the comparison does.
         corrupt(cluster, 3)?;
         refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
         write_marked(cluster, "v", &[5])?;
         json(cluster, "collect vault")?;
+        ensure!(labels != json!({}) && typed(cluster, "volume show v")?["labels"] == labels);
         json(cluster, "create v --to vault --name next")?;
         json(cluster, "restore vault/v@next restored --replicas 1")?;
         lacks(cluster, "restored", &[3, 4, 5], &[])

@@ -340,6 +340,21 @@ fn a_sleep_waits_for_a_backup_to_another_target() -> Result<()> {
     })
 }
 
+#[test]
+fn a_killed_sleep_leaves_no_snapshot_once_the_volume_was_used_again() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        add_vault(trial.cluster)?;
+        trial.change(0)?;
+        let uploads: fn(&str) -> bool = |request| request.starts_with("PUT /bucket/packs/");
+        let sleeping = trial.gate.stop_at(cairn(trial.cluster, SLEEP), uploads, 0)?;
+        drop(Worker(sleeping.context("no upload")?));
+        trial.gate.release(false);
+        trial.change(1)?;
+        trial.insist(COLLECT)?;
+        trial.insist("volume sleep v --to vault").and_then(|()| trial.check())
+    })
+}
+
 /// A repository that grows adds steps, so each step gets a new one.
 #[test]
 #[ignore = "takes minutes: run it with --include-ignored"]

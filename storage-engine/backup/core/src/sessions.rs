@@ -99,12 +99,16 @@ impl Repository {
 
     /// A volume's backups that are being made, or were interrupted.
     pub fn unfinished(&self, volume: &str) -> Result<Vec<BackupId>> {
-        Ok(self
-            .sessions(Some(volume))?
-            .0
-            .into_iter()
-            .map(|session| session.id)
-            .collect())
+        self.open_sessions(Some(volume))
+    }
+
+    /// The same for all volumes.
+    pub fn all_unfinished(&self) -> Result<Vec<BackupId>> {
+        self.open_sessions(None)
+    }
+
+    fn open_sessions(&self, volume: Option<&str>) -> Result<Vec<BackupId>> {
+        Ok(self.sessions(volume)?.0.into_iter().map(|session| session.id).collect())
     }
 
     /// Ends a session, unless it has committed.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
+use cairn_api::reserved::ASLEEP;
 use cairn_backup_core::{Repository, Result};
 
 use crate::cluster::Cluster;
@@ -72,6 +73,8 @@ impl Cluster {
         }
         match stage {
             Stage::Begun => {}
+            // If the sleep fails, its backup is deleted. If not, the volume gets another id.
+            Stage::Committed(backup) if backup.starts_with(ASLEEP) => {}
             Stage::Failed => changes.extend([(own, snapshot.name.clone())]),
             Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
         }

@@ -77,6 +77,7 @@ impl Cluster {
         let slept: Result<api::Volume> = self.try_to_sleep(repository, order, progress);
         if matches!(slept, Err(Error::Damaged { .. } | Error::Conflict(_))) {
             self.outdate(order)?;
+            self.forget(repository, &order.volume, &order.backup)?;
         }
         slept
     }
@@ -147,7 +148,6 @@ impl Cluster {
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
         if !manifest.lost.is_empty() {
             // No volume sleeps in an incomplete backup, and an attempt after a repair would find it under the same name.
-            self.forget(repository, &id.volume, &id.name)?;
             delete_unless_locked(repository, &id)?;
         }
         refuse_losses(&order.volume, &manifest.lost)?;
@@ -215,8 +215,11 @@ impl Cluster {
         Ok(ids)
     }
 
-    /// Deletes the backups of sleeps that have failed, or have been over for so long.
+    /// Deletes the backups of sleeps that have failed, or have been over for so long, and the snapshots of those that were killed.
     fn delete_after_sleep(&self, repository: &Repository, keep: Duration) -> Result<()> {
+        for id in self.unneeded(repository.all_unfinished()?, false)? {
+            self.forget(repository, &id.volume, &id.name)?;
+        }
         for id in self.unneeded(Vec::from_iter(repository.backups(None)?), false)? {
             self.forget(repository, &id.volume, &id.name)?;
             if repository.has_stayed_unneeded(&id, look(keep)?)? {
