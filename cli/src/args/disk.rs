@@ -87,7 +87,7 @@ pub enum DiskCommand {
     /// Scrub disks: verify checksums, and repair corrupt blocks from other replicas
     ///
     /// Engines scrub automatically, once a day or as often as their `scrub_rate` allows. Without a disk, the command
-    /// shows the progress of all disks. With a disk, it starts a pass now, or changes the rate of the running pass.
+    /// shows the progress of all disks. With a disk, it starts a pass now, or changes the rate of a requested pass.
     /// Volumes stay online. A block that fails its checksum is fetched from another replica and rewritten. If no
     /// replica has it, the block is lost: the command names its volume and exits with 1, when it waits for the pass
     /// or shows all disks.

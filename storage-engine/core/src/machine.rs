@@ -706,6 +706,9 @@ impl Running {
         if let ReadPurpose::Collect(read) = purpose {
             return self.collector.read(shared, &mut self.groups, read, result);
         }
+        if let ReadPurpose::WriteBack { block } = purpose {
+            return shared.read_back(block, &result);
+        }
         if let ReadPurpose::DiscardedPages { serial } = purpose {
             return shared.discarded_read(serial, result);
         }
@@ -736,6 +739,7 @@ impl Running {
             | ReadPurpose::DirectRun { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Superblock
+            | ReadPurpose::WriteBack { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
             // After a failed lookup, the normal path needs the leaf, which a part of its page cannot give.

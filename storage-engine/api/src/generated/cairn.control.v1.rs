@@ -2907,7 +2907,7 @@ impl DiskSymptom {
 pub enum ScrubAction {
     /// only say how far it is
     Unspecified = 0,
-    /// one that goes on goes on, at the pace that is asked for
+    /// replaces a periodic pass; a requested one goes on at the new rate
     Begin = 1,
     Stop = 2,
 }

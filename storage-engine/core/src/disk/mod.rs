@@ -131,6 +131,8 @@ pub(crate) enum ReadPurpose {
     Uncommitted { group: GroupId, serial: u64, index: u64 },
     /// A block that may be damaged, once more and by itself.
     RepairProbe { group: GroupId, job: u64, place: usize },
+    /// A block that a repair has just written.
+    WriteBack { block: u64 },
     /// Blocks that are read to find damage, by the number of the read.
     Scrub { group: GroupId, serial: u64 },
     /// A copy of the superblock, to find damage.
@@ -215,7 +217,7 @@ impl ReadPurpose {
     /// Whose blocks it is about; `None` for those of all groups.
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
-            Self::Collect(_) | Self::DiscardedPages { .. } | Self::Superblock => return None,
+            Self::Collect(_) | Self::DiscardedPages { .. } | Self::Superblock | Self::WriteBack { .. } => return None,
             Self::Page(page) => page.group(),
             Self::Lookup { lookup, .. } => lookup.page.group(),
             Self::BlockRead { group, .. }

@@ -99,6 +99,8 @@ pub struct SimDisk {
     sealed: BTreeMap<u64, u64>,
     /// Pages that cannot be read until they are written.
     unreadable: Vec<u64>,
+    /// Writes complete, but do not make those readable.
+    pub is_out_of_spares: bool,
     /// Others that were being written for the first time when the power failed.
     spoiled: Vec<u64>,
     /// Pages of which bits have changed since they were written.
@@ -142,6 +144,7 @@ impl SimDisk {
             durable_stamps: Stamps::default(),
             sealed: BTreeMap::new(),
             unreadable: Vec::new(),
+            is_out_of_spares: false,
             spoiled: Vec::new(),
             rotten: BTreeSet::new(),
             bytes_written: 0,
@@ -304,7 +307,9 @@ impl SimDisk {
                 self.durable_stamps.insert(stamp);
             }
         }
-        self.unreadable.retain(|unreadable| *unreadable != page);
+        if !self.is_out_of_spares {
+            self.unreadable.retain(|unreadable| *unreadable != page);
+        }
         self.spoiled.retain(|spoiled| *spoiled != page);
         self.rotten.remove(&page);
         self.pages.set(page, bytes);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::DeviceId;
+use cairn_core::event::{DamageCounts, DeviceId};
 use cairn_sim::cluster::{Cluster, SECOND};
 
-use crate::lost_blocks::{is_readable, on_small_disks, place, sole_replica, write};
+use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
 
 fn spoil_segments(cluster: &mut Cluster, segments: Range<u32>) {
     let geometry = cluster.nodes[0].config.geometry;
@@ -76,6 +76,25 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
         let kept: Vec<u64> = strides().map(|lba| place(&cluster, lba)).collect();
         assert_eq!(unreadable.filter(|place| !kept.contains(place)).count(), 0, "{nodes}");
     }
+}
+
+#[test]
+fn sectors_that_do_not_take_a_repair_fail_the_scrub_and_do_not_stop_collection() {
+    const BLOCKS: u64 = 15_000;
+    let (mut cluster, _, device) = on_small_disks(3, BLOCKS);
+    let firsts = || (0..BLOCKS).step_by(250);
+    firsts().for_each(|first| write(&mut cluster, device, first..first + 250));
+    let places: Vec<u64> = firsts().map(|first| place(&cluster, first)).collect();
+    places.iter().for_each(|place| cluster.nodes[0].disk.spoil(*place));
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    let damage: DamageCounts = scrub(&mut cluster, 0);
+    assert_eq!((damage.repaired, damage.unrepairable), (0, places.len() as u64));
+    for first in firsts().cycle().take(120) {
+        let (offset, data): (u64, Bytes) = ((first + 1) * BLOCK_BYTES, vec![6; 249 << 12].into());
+        let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(20));
+        assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
+    }
+    assert!(firsts().all(|lba| is_readable(&mut cluster, device, lba)));
 }
 
 /// A sole replica whose segments each keep a few live blocks, the cold ones.
@@ -161,6 +180,16 @@ fn an_outage_does_not_shorten_the_wait_for_later_read_errors() {
 }
 
 #[test]
+fn an_outage_that_only_delays_reads_does_not_count_either() {
+    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(2));
+    churn.spoil_cold_blocks();
+    churn.step(Duration::from_secs(8));
+    churn.cluster.hang_disk(0, 32 * SECOND, true);
+    churn.step(Duration::from_secs(45));
+    churn.end_errors_and_check();
+}
+
+#[test]
 fn wholly_unreadable_segments_are_kept_for_an_hour_and_then_collected() {
     const BLOCKS: u64 = 15_104;
     for (outage_s, comes_back) in [(120, true), (3700, false)] {
@@ -169,6 +198,7 @@ fn wholly_unreadable_segments_are_kept_for_an_hour_and_then_collected() {
         firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
         let places: Vec<u64> = firsts().map(|first| place(&cluster, first)).collect();
         spoil_segments(&mut cluster, 2..16);
+        cluster.nodes[0].disk.is_out_of_spares = comes_back;
         let is_spoiled = |place: &&u64| cluster.nodes[0].disk.read(**place, BLOCK_SIZE).is_err();
         let spoiled: usize = places.iter().filter(is_spoiled).count();
         // The first block of each MiB stays where it is.
@@ -188,6 +218,7 @@ fn wholly_unreadable_segments_are_kept_for_an_hour_and_then_collected() {
         cluster.crash(0);
         cluster.start(0);
         cluster.await_recovery();
+        assert_eq!(cluster.nodes[0].failure, None, "{outage_s}");
         device = cluster.open(0, &spec);
         let failing: usize = firsts().filter(|lba| !is_readable(&mut cluster, device, *lba)).count();
         assert_eq!(failing, if comes_back { 0 } else { spoiled });

@@ -46,7 +46,7 @@ fn rot(cluster: &mut Cluster, nodes: Range<usize>, lba: u64) {
     }
 }
 
-fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
+pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
     let bytes_per_s: Option<u64> = Some(1 << 30);
     run_pass(cluster, node, ScrubRequest::Begin { bytes_per_s })
         .unwrap()
@@ -148,6 +148,22 @@ fn a_revert_that_met_a_read_error_is_repaired_from_its_snapshot() {
     cluster.nodes[0].disk.clear_unreadable();
     cluster.run(Duration::from_secs(60));
     assert!(is_readable(&mut cluster, device, 1));
+}
+
+#[test]
+fn a_requested_scrub_reads_what_the_periodic_one_has_passed() {
+    const BLOCKS: u64 = 15_000;
+    let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
+    let firsts = || (0..BLOCKS).step_by(250);
+    firsts().for_each(|first| write(&mut cluster, device, first..first + 250));
+    let is_under_way = |_| {
+        cluster.run(Duration::from_millis(100));
+        let status = cluster.command(0, Command::ScrubStatus);
+        matches!(status, Ok(CommandReply::Scrub(ScrubStatus { running: Some(pass), .. })) if pass.blocks > 250)
+    };
+    assert!((0..6000).any(is_under_way));
+    firsts().for_each(|lba| rot(&mut cluster, 0..1, lba));
+    assert_eq!(scrub(&mut cluster, 0).unrepairable, firsts().count() as u64);
 }
 
 #[test]

@@ -8,9 +8,10 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use super::findings::Verdict;
-use crate::disk::Shared;
-use crate::event::{Damage, Effect, IoId};
+use crate::disk::{ReadPurpose, Shared, blocks_match};
+use crate::event::{Damage, DiskFault, Effect, IoId};
 use crate::mutation::mutated;
+use crate::time::Timestamp;
 
 /// Write-backs of one disk under way at once, beside its frames: few, because clients' frames go first.
 pub const WRITE_BACKS_MAX: usize = 2;
@@ -19,20 +20,31 @@ pub const WRITE_BACKS_MAX: usize = 2;
 const WAITING_MAX: usize = 4096;
 /// Unreadable blocks that are remembered until their segments die. The others are left to the scrub of the unused space.
 const UNREADABLE_MAX: usize = 1 << 16;
+/// Of one write that clears a segment: 1 MiB.
+const CLEAR_BLOCKS: usize = 256;
+/// Write-backs of a block that fail to read back, after which its sector counts as unwritable.
+const FAILURES_MAX: u32 = 3;
+/// Unwritable blocks whose bytes are kept: 16 MiB. The others are fetched again when they are needed.
+const UNWRITABLE_MAX: usize = 4096;
 
 struct Heal {
-    /// `None` for a block that is only cleared.
+    /// `None` for blocks that are only cleared.
     group: Option<GroupId>,
     /// Its address in the volume, unless it was requested as the payload of an entry.
     lba: Option<u64>,
     block: u64,
     data: Bytes,
+    failures: u32,
 }
 
 #[derive(Default)]
 pub(super) struct Healing {
     waiting: VecDeque<Heal>,
     under_way: BTreeMap<IoId, Heal>,
+    /// Written, and being read back.
+    checking: BTreeMap<u64, Heal>,
+    /// The right bytes of blocks whose sectors do not take them, and when that was last seen.
+    unwritable: BTreeMap<u64, (Box<[u8]>, Timestamp)>,
     /// Blocks whose reads have failed, and that nothing has written since.
     unreadable: BTreeSet<u64>,
 }
@@ -50,7 +62,22 @@ impl Healing {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waiting.len() + self.under_way.len()
+        self.waiting.len() + self.under_way.len() + self.checking.len()
+    }
+
+    pub(super) fn forget_blocks(&mut self, blocks: &Range<u64>) {
+        self.unwritable.retain(|block, _| !blocks.contains(block));
+    }
+
+    pub(super) fn unwritable_since(&self, since: Timestamp) -> u64 {
+        self.unwritable.values().filter(|(_, at)| *at >= since).count() as u64
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Heal> {
+        self.waiting
+            .iter()
+            .chain(self.under_way.values())
+            .chain(self.checking.values())
     }
 
     pub(super) fn oldest(&self) -> Option<IoId> {
@@ -58,8 +85,7 @@ impl Healing {
     }
 
     pub(super) fn is_about(&self, blocks: &Range<u64>) -> bool {
-        let mut heals = self.waiting.iter().chain(self.under_way.values());
-        heals.any(|heal| blocks.contains(&heal.block))
+        self.all().any(|heal| blocks.contains(&heal.block))
     }
 
     fn push(&mut self, heal: Heal) {
@@ -69,10 +95,7 @@ impl Healing {
     }
 
     fn has(&self, block: u64) -> bool {
-        self.waiting
-            .iter()
-            .chain(self.under_way.values())
-            .any(|heal| heal.block == block)
+        self.all().any(|heal| heal.block == block)
     }
 
     /// The next one whose frame is vouched for.
@@ -102,6 +125,7 @@ impl Shared {
             lba,
             block,
             data: data.clone(),
+            failures: 0,
         });
     }
 
@@ -113,20 +137,33 @@ impl Shared {
             lba: None,
             block,
             data,
+            failures: 0,
         });
     }
 
-    /// Clears the unreadable blocks of a dead segment, which keeps it from becoming free meanwhile. A start reads free segments, and
-    /// refuses the disk for a read error in one. Returns whether there are none.
+    /// Overwrites a dead segment that has unreadable blocks, which keeps it from becoming free meanwhile. A start reads free segments, and
+    /// refuses the disk for a read error in one. Bad sectors come in clusters, and nothing has read the dead blocks, so only a readable
+    /// header stays. Returns whether there are no such blocks.
     pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) -> bool {
-        let has_none: bool = self.repairs.healing.unreadable.range(blocks.clone()).next().is_none();
-        while self.repairs.healing.waiting.len() < WAITING_MAX
-            && let Some(&block) = self.repairs.healing.unreadable.range(blocks.clone()).next()
-        {
-            self.repairs.healing.unreadable.remove(&block);
-            self.clear_block(block);
+        let healing: &mut Healing = &mut self.repairs.healing;
+        let Some(&first) = healing.unreadable.range(blocks.clone()).next() else {
+            return true;
+        };
+        let starts = (first.min(blocks.start + 1)..blocks.end).step_by(CLEAR_BLOCKS);
+        if healing.waiting.len() >= WAITING_MAX {
+            return false;
         }
-        has_none
+        healing.unreadable.retain(|block| !blocks.contains(block));
+        let length = |blocks: usize| blocks * BLOCK_SIZE as usize;
+        let zeros: Bytes = self.memory.filled(length(CLEAR_BLOCKS), &mut |buffer| buffer.fill(0));
+        healing.waiting.extend(starts.map(|block| Heal {
+            group: None,
+            lba: None,
+            block,
+            data: zeros.slice(..length((block..blocks.end).take(CLEAR_BLOCKS).count())),
+            failures: 0,
+        }));
+        false
     }
 
     /// Starts the write-backs that may go now.
@@ -149,12 +186,55 @@ impl Shared {
             return false;
         };
         self.repairs.healing.unreadable.remove(&heal.block);
-        if let Some(group) = heal.group {
-            tracing::info!(%group, disk_block = heal.block, "a damaged block was repaired");
-            self.repairs.known.healed(heal.block);
-            self.count_damage(group, Damage::Repaired, 1);
-            self.note_finding(group, heal.lba, heal.block, Verdict::Intact);
+        if heal.group.is_some() {
+            let block: u64 = heal.block;
+            self.repairs.healing.checking.insert(block, heal);
+            self.read(block * BLOCK_BYTES, BLOCK_SIZE, ReadPurpose::WriteBack { block });
         }
         true
+    }
+
+    /// A write-back was read back. A drive that has run out of spare sectors completes the write, and the block stays bad.
+    pub(crate) fn read_back(&mut self, block: u64, result: &Result<Bytes, DiskFault>) {
+        let healing: &mut Healing = &mut self.repairs.healing;
+        let Some(mut heal) = healing.checking.remove(&block) else {
+            return;
+        };
+        let Some(group) = heal.group else { return };
+        let was_unwritable: bool = healing.unwritable.remove(&block).is_some();
+        if result.as_ref().is_ok_and(|data| *data == heal.data) {
+            tracing::info!(%group, disk_block = block, "a damaged block was repaired");
+            self.repairs.known.healed(block);
+            self.count_damage(group, Damage::Repaired, 1);
+            return self.note_finding(group, heal.lba, block, Verdict::Intact);
+        }
+        heal.failures += 1;
+        if !was_unwritable {
+            if heal.failures < FAILURES_MAX {
+                return healing.waiting.push_back(heal);
+            }
+            tracing::error!(%group, disk_block = block, "a damaged block stays damaged after it was rewritten");
+        }
+        if healing.unwritable.len() >= UNWRITABLE_MAX
+            && let Some((&oldest, _)) = healing.unwritable.iter().min_by_key(|(_, (_, at))| *at)
+        {
+            healing.unwritable.remove(&oldest);
+        }
+        // A copy, since the bytes may be part of a large buffer.
+        healing.unwritable.insert(block, (heal.data[..].into(), self.now));
+    }
+
+    /// The bytes of a single block whose sector has not taken them, for garbage collection to move.
+    pub(crate) fn take_unwritable(&mut self, block: u64, crcs: &[u32]) -> Option<Bytes> {
+        let (kept, _) = self
+            .repairs
+            .healing
+            .unwritable
+            .remove(&block)
+            .filter(|_| crcs.len() == 1)?;
+        let data: Bytes = self
+            .memory
+            .filled(kept.len(), &mut |buffer| buffer.copy_from_slice(&kept));
+        blocks_match(&data, crcs).then_some(data)
     }
 }

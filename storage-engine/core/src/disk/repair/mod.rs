@@ -28,6 +28,8 @@
 //!   its checksum. The location still belongs to that block: a segment is not reused while a repair or write-back refers to it
 //!   (`disk::space::segments`).
 //! - *A failed write-back* is treated like any failed durable write: the disk's state can no longer be trusted.
+//! - *A completed write-back* is read back. If it does not read back, the block is not repaired, and its bytes are kept for garbage
+//!   collection, which could otherwise never free its segment.
 //!
 //! # Serving peers ([`serve`])
 //! The map or the log gives the location, and the block is read from the disk. If it is corrupt here too, that is counted and reported
@@ -192,6 +194,12 @@ impl Repairs {
     /// These blocks of the disk are used for something else from now on.
     pub(crate) fn forget_blocks(&mut self, blocks: &Range<u64>) {
         self.known.forget_blocks(blocks);
+        self.healing.forget_blocks(blocks);
+    }
+
+    /// Blocks that have stayed damaged after a write-back since then.
+    pub(crate) fn unwritable_since(&self, since: Timestamp) -> u64 {
+        self.healing.unwritable_since(since)
     }
 
     /// What was noticed on the disk so far.

@@ -1,6 +1,6 @@
 //! Control reads, which tell a bad sector from an outage of the drive, its cable or its controller.
 //!
-//! Each retry of a damaged segment first reads a random block of that segment and, if that fails, a random block of the whole disk.
+//! Each retry of a damaged segment first reads a random block of that segment and, while that fails, random blocks of the whole disk.
 //! Random, because a block that is read again and again comes from the drive's cache.
 
 use std::ops::Range;
@@ -9,10 +9,8 @@ use std::time::Duration;
 use crate::disk::Shared;
 use crate::time::Timestamp;
 
-/// Failed control reads in a row that are taken for an outage.
-const OUTAGE_FAILURES: u32 = 16;
-/// Successful ones in a row that are taken for its end.
-const STEADY_SUCCESSES: u32 = 4;
+/// Of one retry. So one of them nearly always succeeds, also if half of the disk is unreadable.
+const READS_MAX: usize = 4;
 
 /// What the control reads of one retry have shown to be readable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,76 +21,61 @@ pub(super) enum Readable {
 }
 
 /// The control reads of one retry.
-#[derive(Clone, Copy)]
-pub(super) enum Control {
-    Near { block: u64, elsewhere: u64 },
-    Elsewhere { block: u64 },
-    Done(Readable),
+pub(super) struct Control {
+    /// The first is in the segment.
+    blocks: [u64; READS_MAX],
+    failures: usize,
+    has_succeeded: bool,
 }
 
 impl Control {
-    pub(super) fn new(shared: &mut Shared, segment: u32) -> Self {
-        let other: u64 = shared.random_below(u64::from(shared.segments.count()));
-        let [block, elsewhere]: [u64; 2] = [segment, u32::try_from(other).unwrap_or(segment)].map(|segment| {
+    pub(super) fn new(shared: &mut Shared, mut segment: u32) -> Self {
+        let blocks: [u64; READS_MAX] = std::array::from_fn(|_| {
             let blocks: Range<u64> = shared.segments.blocks_of(segment);
+            segment = u32::try_from(shared.random_below(shared.segments.count().into())).unwrap_or(segment);
             blocks.start + shared.random_below(blocks.end - blocks.start)
         });
-        Self::Near { block, elsewhere }
-    }
-
-    pub(super) const fn next_block(self) -> Option<u64> {
-        match self {
-            Self::Near { block, .. } | Self::Elsewhere { block } => Some(block),
-            Self::Done(_) => None,
+        Self {
+            blocks,
+            failures: 0,
+            has_succeeded: false,
         }
     }
 
-    /// The state after the read of [`Self::next_block`].
-    pub(super) const fn after_read(self, has_succeeded: bool) -> Self {
-        match (self, has_succeeded) {
-            (Self::Near { .. }, true) => Self::Done(Readable::Segment),
-            (Self::Near { elsewhere, .. }, false) => Self::Elsewhere { block: elsewhere },
-            (Self::Elsewhere { .. }, true) => Self::Done(Readable::OnlyElsewhere),
-            (Self::Elsewhere { .. }, false) => Self::Done(Readable::Nothing),
-            (Self::Done(_), _) => self,
-        }
+    pub(super) fn next_block(&self) -> Option<u64> {
+        self.blocks.get(self.failures).copied().filter(|_| !self.has_succeeded)
     }
 
-    pub(super) const fn result(self) -> Option<Readable> {
-        match self {
-            Self::Done(readable) => Some(readable),
-            Self::Near { .. } | Self::Elsewhere { .. } => None,
+    /// The read of [`Self::next_block`] has ended.
+    pub(super) fn note_read(&mut self, has_succeeded: bool) {
+        self.has_succeeded = has_succeeded;
+        self.failures += usize::from(!has_succeeded);
+    }
+
+    pub(super) const fn result(&self) -> Option<Readable> {
+        match (self.has_succeeded, self.failures) {
+            (true, 0) => Some(Readable::Segment),
+            (true, _) => Some(Readable::OnlyElsewhere),
+            (false, READS_MAX) => Some(Readable::Nothing),
+            (false, _) => None,
         }
     }
 }
 
-/// The history of one kind of control read.
-#[derive(Clone, Copy, Default)]
+/// A clock that runs only while control reads show that the drive can be read.
+#[derive(Default)]
 pub(super) struct Uptime {
-    /// The first success since the last outage.
-    since: Option<Timestamp>,
-    successes_in_a_row: u32,
-    failures_in_a_row: u32,
+    pub(super) total: Duration,
+    last_control: Option<Timestamp>,
 }
 
 impl Uptime {
-    pub(super) fn note(&mut self, now: Timestamp, has_succeeded: bool) {
-        if has_succeeded {
-            self.since.get_or_insert(now);
-            (self.successes_in_a_row, self.failures_in_a_row) = (self.successes_in_a_row.saturating_add(1), 0);
-        } else {
-            (self.successes_in_a_row, self.failures_in_a_row) = (0, self.failures_in_a_row.saturating_add(1));
-            self.since.take_if(|_| self.failures_in_a_row >= OUTAGE_FAILURES);
+    /// A success vouches for the time since the last control, but for at most `step_max`: one slow read may span a whole outage.
+    pub(super) fn note(&mut self, now: Timestamp, readable: Readable, step_max: Duration) {
+        if let Some(last) = self.last_control.replace(now)
+            && readable != Readable::Nothing
+        {
+            self.total += now.since(last).min(step_max);
         }
-    }
-
-    /// Whether reads beyond the control reads are worth trying. In an outage they seldom are: each failing read can take seconds.
-    pub(super) const fn is_worth_trying(&self) -> bool {
-        self.failures_in_a_row < OUTAGE_FAILURES || self.failures_in_a_row.is_multiple_of(OUTAGE_FAILURES)
-    }
-
-    /// Whether the last few have succeeded, and there was no outage for so long.
-    pub(super) fn is_at_least(&self, time: Duration, now: Timestamp) -> bool {
-        self.successes_in_a_row >= STEADY_SUCCESSES && self.since.is_some_and(|since| now.since(since) >= time)
     }
 }

@@ -19,7 +19,8 @@
 //!
 //! # Moving a block
 //! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
-//!    If the repair finds it lost, its placeholder is moved the next time (RFC 0017, [`unfinished`]).
+//!    If the repair finds it lost, its placeholder is moved the next time (RFC 0017, [`unfinished`]). If the sector does not take the
+//!    repair, the repair's bytes are.
 //! 2. It is written durably to the cold head.
 //! 3. If the map still has the old location, a *moved* record is appended to the log, and the map gets the new location.
 //!
@@ -501,7 +502,7 @@ impl Collector {
                 false if shared.discarded.has_leaked && shared.discarded.is_empty() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
-            let readable: Option<Readable> = control.and_then(Control::result).filter(|_| has_failed);
+            let readable: Option<Readable> = control.as_ref().and_then(Control::result).filter(|_| has_failed);
             return self.unfinished.note(shared, segment, obstacle, readable);
         }
         shared.report(Report::Collected(CollectionReport {

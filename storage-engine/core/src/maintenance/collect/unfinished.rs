@@ -9,10 +9,10 @@
 //! is taken only if all of it fits. So there is always a victim whose remainder can be moved.
 //!
 //! A read error may pass, and a placeholder would then have destroyed an intact block. So only time in which [control
-//! reads](super::control) succeed counts against an unreadable block, and an outage starts the count again. The block is replaced:
-//! - after an hour in which the drive could be read;
-//! - after 30 s in which its own segment could be read and a write has waited. That shows bad sectors, so in the next minute other
-//!   segments get only a few retries. Otherwise a disk with many would stall its writers again for each of them.
+//! reads](super::control) succeed counts against an unreadable block. It is replaced:
+//! - after an hour;
+//! - after 30 s in which a write has waited, if other blocks of its segment can be read. That shows bad sectors, so in the next minute other
+//!   segments get only a second. Otherwise a disk with many would stall its writers again for each of them.
 //!
 //! A segment of which nothing can be read gets its hour even if writes fail meanwhile. It may lie on a part of a compound device that is
 //! away, and holds thousands of blocks.
@@ -38,17 +38,26 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 /// Attempts without patience, after which a segment no longer keeps new victims back.
 const LAST_ATTEMPTS: u32 = 16;
+/// What read errors get once bad sectors are known.
+const BRIEF: Duration = Duration::from_secs(1);
+/// No verdict rests on fewer.
+const RETRIES_MIN: u32 = 4;
+/// The most that one retry counts for, beyond the pause before it.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(2);
+/// A segment counts as wholly unreadable if less than one in so many control reads succeeds. After so many failures in a row, its live
+/// blocks are read only in one of so many retries, since each failing read can take seconds.
+const UNREADABLE_AFTER: u32 = 16;
 
-/// Which blocks that no replica supplies are replaced by placeholders sooner or later. Wrong bytes always are, later.
+/// What a retry does with blocks that no replica supplies.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Patience {
-    /// Blocks with wrong bytes, at once: they do not get better.
+    /// It replaces those with wrong bytes at once: they do not get better.
     pub(super) is_short: bool,
-    /// Unreadable blocks, at once, if the segment can still be read.
+    /// It replaces unreadable ones at once.
     pub(super) has_bad_sectors: bool,
-    /// Blocks that have been unreadable for an hour, if the drive can still be read.
-    pub(super) has_drive_been_up: bool,
-    /// None, and none is read, unless the segment can be read again.
+    /// It replaces those that have been unreadable for an hour.
+    pub(super) has_failed_long: bool,
+    /// It reads no live block unless the segment's control read succeeds.
     pub(super) is_probe: bool,
 }
 
@@ -66,8 +75,35 @@ struct Attempt {
     obstacle: Obstacle,
     /// Since writers have waited for too long.
     late_count: u32,
-    segment_uptime: Uptime,
-    drive_uptime: Uptime,
+    read_errors: Option<ReadErrors>,
+}
+
+/// The retries in a row of one segment that have met read errors.
+#[derive(Clone, Copy, Default)]
+struct ReadErrors {
+    /// The drive's uptime at the first.
+    since: Duration,
+    /// Those outside of an outage.
+    retries: u32,
+    /// Those whose control read in the segment has succeeded.
+    hits: u32,
+    /// Those since the last hit.
+    misses: u32,
+}
+
+impl ReadErrors {
+    fn note(&mut self, readable: Readable) {
+        self.retries = self.retries.saturating_add((readable != Readable::Nothing).into());
+        (self.hits, self.misses) = match readable {
+            Readable::Segment => (self.hits.saturating_add(1), 0),
+            Readable::OnlyElsewhere | Readable::Nothing => (self.hits, self.misses.wrapping_add(1)),
+        };
+    }
+
+    /// A few lucky hits do not count, such as on a header that a scrub has rewritten.
+    fn is_partly_readable(self) -> bool {
+        self.hits >= RETRIES_MIN.max(self.retries / UNREADABLE_AFTER) && self.misses < UNREADABLE_AFTER
+    }
 }
 
 /// What to collect next.
@@ -82,8 +118,9 @@ pub(super) enum Choice {
 #[derive(Default)]
 pub(super) struct Unfinished {
     segments: BTreeMap<u32, Attempt>,
-    /// Since when a write has been waiting in this shortage.
-    stalled_since: Option<Timestamp>,
+    /// Since when a write has been waiting in this shortage, and the drive's uptime then.
+    stalled_since: Option<(Timestamp, Duration)>,
+    uptime: Uptime,
     /// When a shortage was last seen to last too long.
     late_at: Option<Timestamp>,
     /// When read errors were last waited out in a segment that could be read.
@@ -95,19 +132,22 @@ impl Unfinished {
     pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, readable: Option<Readable>) {
         let known: Option<&Attempt> = self.segments.get(&segment);
         let before: u32 = known.map_or(0, |own| own.late_count);
-        let (mut segment_uptime, mut drive_uptime): (Uptime, Uptime) = Default::default();
-        if let Some((known, readable)) = known.zip(readable) {
-            (segment_uptime, drive_uptime) = (known.segment_uptime, known.drive_uptime);
-            segment_uptime.note(shared.now, readable == Readable::Segment);
-            drive_uptime.note(shared.now, readable != Readable::Nothing);
-        }
+        let read_errors: Option<ReadErrors> = readable.map(|readable| {
+            let pause: Duration = self.stalled_since.map_or(LEAVE_ALONE, |_| RETRY_AFTER);
+            self.uptime.note(shared.now, readable, pause + RETRY_TIME_MAX);
+            let mut errors: ReadErrors = known.and_then(|own| own.read_errors).unwrap_or_else(|| ReadErrors {
+                since: self.uptime.total,
+                ..ReadErrors::default()
+            });
+            errors.note(readable);
+            errors
+        });
         let attempt: Attempt = Attempt {
             epoch: shared.segments.epoch(segment),
             at: shared.now,
             obstacle,
             late_count: if self.late_at.is_some() { before + 1 } else { 0 },
-            segment_uptime,
-            drive_uptime,
+            read_errors,
         };
         self.segments.insert(segment, attempt);
     }
@@ -118,21 +158,28 @@ impl Unfinished {
             .segments
             .get(&segment)
             .filter(|own| own.obstacle == Obstacle::Damage)?;
-        if self.has_stalled_too_long(now) && own.segment_uptime.is_at_least(STALL_MAX, now) {
+        let Some(errors) = own.read_errors else {
+            return Some(Patience {
+                is_short,
+                ..Patience::default()
+            });
+        };
+        let failing: Duration = self.uptime.total.saturating_sub(errors.since);
+        let is_partly_readable: bool = errors.is_partly_readable();
+        let has_stalled: bool = self
+            .stalled_since
+            .is_some_and(|(at, uptime)| now.since(at).min(self.uptime.total.saturating_sub(uptime)) >= STALL_MAX);
+        if is_partly_readable && has_stalled && failing >= STALL_MAX {
             self.bad_sectors_at = Some(now);
         }
         let is_known: bool = self.bad_sectors_at.is_some_and(|at| now.since(at) <= STALL_MEMORY);
-        let has_drive_been_up: bool = own.drive_uptime.is_at_least(READ_ERROR_PATIENCE, now);
+        let has_failed_long: bool = failing >= READ_ERROR_PATIENCE && errors.retries >= RETRIES_MIN;
         Some(Patience {
             is_short,
-            has_bad_sectors: is_short && is_known && own.segment_uptime.is_at_least(Duration::ZERO, now),
-            has_drive_been_up,
-            is_probe: !has_drive_been_up && !own.segment_uptime.is_worth_trying(),
+            has_bad_sectors: is_short && is_known && is_partly_readable && failing >= BRIEF,
+            has_failed_long,
+            is_probe: !has_failed_long && errors.misses > UNREADABLE_AFTER && errors.misses % UNREADABLE_AFTER != 0,
         })
-    }
-
-    fn has_stalled_too_long(&self, now: Timestamp) -> bool {
-        self.stalled_since.is_some_and(|at| now.since(at) >= STALL_MAX)
     }
 
     pub(super) fn has(&self, segment: u32) -> bool {
@@ -162,9 +209,10 @@ impl Unfinished {
             return Choice::Any;
         }
         if shared.is_first_waiter_blocked() {
-            self.stalled_since.get_or_insert(now);
+            self.stalled_since.get_or_insert((now, self.uptime.total));
         }
-        let is_late: bool = self.late_at.is_some() || self.has_stalled_too_long(now);
+        let is_late: bool =
+            self.late_at.is_some() || self.stalled_since.is_some_and(|(at, _)| now.since(at) >= STALL_MAX);
         self.late_at = is_late.then_some(now);
         let if_due = |(&segment, own): (&u32, &Attempt)| {
             // Without a waiting write, there is no reason to read the segment four times a second for an hour.

@@ -166,7 +166,7 @@ impl Victim {
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
     pub(super) fn next_reads(&mut self, shared: &Shared) -> Vec<DiskRun> {
-        if let Some(block) = self.control.and_then(Control::next_block) {
+        if let Some(block) = self.control.as_ref().and_then(Control::next_block) {
             return vec![DiskRun::new(block, 1)];
         }
         let blocks_max = Headroom::of(shared).read_blocks_max();
@@ -211,12 +211,11 @@ impl Victim {
         block: u64,
         result: Result<Bytes, DiskFault>,
     ) {
-        if let Some(control) = self.control.filter(|control| control.next_block().is_some()) {
-            let control: Control = control.after_read(result.is_ok());
+        if let Some(control) = self.control.as_mut().filter(|control| control.result().is_none()) {
+            control.note_read(result.is_ok());
             if self.patience.is_probe && control.result().is_some_and(|readable| readable != Readable::Segment) {
                 (self.at, self.search, self.is_damaged, self.has_failed) = (self.end, Search::Done, true, true);
             }
-            self.control = Some(control);
             return;
         }
         let is_looking = self.wanted.is_empty() && block == self.at;
@@ -442,6 +441,9 @@ impl Victim {
                 ..moving.named()
             });
         }
+        if let Some(data) = shared.take_unwritable(moving.from, &moving.crcs) {
+            return self.batch.push((moving, data));
+        }
         let replica = groups.get(&moving.group);
         let Some((group, source)) = replica.and_then(|group| Some((group, group.source_of(moving.lba)?))) else {
             self.is_damaged = true;
@@ -451,11 +453,13 @@ impl Victim {
         if is_replaced {
             shared.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = match (&data, self.control.and_then(Control::result)) {
+        let is_in_the_way: bool = match (&data, self.control.as_ref().and_then(Control::result)) {
             (Some(_), _) => self.patience.is_short || (self.segment.is_some() && shared.has_long_failed(moving.from)),
             (None, None | Some(Readable::Nothing)) => false,
-            (None, Some(Readable::Segment)) if self.patience.has_bad_sectors => true,
-            (None, Some(_)) => self.patience.has_drive_been_up && shared.is_long_unreadable(moving.from),
+            (None, Some(Readable::Segment | Readable::OnlyElsewhere)) => {
+                self.patience.has_bad_sectors
+                    || (self.patience.has_failed_long && shared.is_long_unreadable(moving.from))
+            }
         };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {

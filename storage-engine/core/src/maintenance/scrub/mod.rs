@@ -149,15 +149,17 @@ impl Scrub {
     pub(crate) fn ask(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
         match (request, &mut self.pass) {
             (ScrubRequest::Begin { .. }, Some(pass)) if pass.scope == Scope::BeforeStop => {}
-            (ScrubRequest::Begin { bytes_per_s }, Some(pass)) => {
+            (ScrubRequest::Begin { bytes_per_s }, Some(pass)) if pass.is_requested => {
                 pass.bytes_per_s = bytes_per_s.unwrap_or(pass.bytes_per_s);
                 pass.next = shared.now;
                 // What this round has read is older than the request.
                 pass.repeats |= pass.rounds > 0;
             }
-            (ScrubRequest::Begin { bytes_per_s }, None) => {
+            // A periodic pass is replaced: it may have read a block days before the damage that the request is about.
+            (ScrubRequest::Begin { bytes_per_s }, _) => {
                 let set = Some(self.settings.bytes_per_s).filter(|set| *set > 0);
                 self.begin(shared, groups, bytes_per_s.or(set).unwrap_or(ASKED_BYTES_PER_S));
+                self.pass.iter_mut().for_each(|pass| pass.is_requested = true);
             }
             (ScrubRequest::Stop, pass) => *pass = None,
             (ScrubRequest::BeforeStop, pass) => {

@@ -74,6 +74,8 @@ pub(super) struct Pass {
     began: Timestamp,
     pub(super) bytes_per_s: u64,
     pub(super) scope: Scope,
+    /// Somebody has asked for it. Later requests join it.
+    pub(super) is_requested: bool,
     /// While they are read.
     pub(super) structures: Option<Structures>,
     pub(super) unused: Option<UnusedScrub>,
@@ -109,6 +111,7 @@ impl Pass {
             began: shared.now,
             bytes_per_s,
             scope,
+            is_requested: false,
             structures: None,
             unused: None,
             rounds: 0,
@@ -205,7 +208,7 @@ impl Pass {
             damage: DamageCounts {
                 found: now.found - before.found + self.corrupt_structures,
                 repaired: now.repaired - before.repaired,
-                unrepairable: self.lost_blocks + self.lost_in_log,
+                unrepairable: self.lost_blocks + self.lost_in_log + shared.repairs.unwritable_since(self.began),
             },
             took: shared.now.since(self.began),
         }
