@@ -22,6 +22,7 @@ pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliEr
         (manifest, id) = (repository.manifest(&earlier).map_err(told)?, earlier);
         let more: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
         (repaired.bytes, repaired.lost) = (repaired.bytes + more.bytes, more.lost);
+        repaired.unstored_bytes += more.unstored_bytes;
         repaired.corrupt_objects.extend(more.corrupt_objects);
     }
     for key in &repaired.corrupt_objects {
@@ -37,6 +38,8 @@ pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliEr
     view.lost.map_or(Ok(()), |lost| {
         let remedy: &str = if lost.truncated {
             "more are lost than the disk can list: run `cairn disk scrub --wait` on the leader's disk, and repeat this command"
+        } else if repaired.unstored_bytes > 0 {
+            "the backup has blocks that the leader's disk did not keep: replace that disk (`cairn disk replace`), and repeat this command"
         } else {
             "use a backup of a time at which the volume had those blocks (`cairn backup list`), or see `cairn runbook BlocksLost`"
         };

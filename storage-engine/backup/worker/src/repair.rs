@@ -19,8 +19,10 @@ const PIECES_MAX: usize = 256;
 /// What a repair has achieved.
 #[derive(Debug, Default)]
 pub struct Repaired {
-    /// What the volume's leader has taken.
+    /// What the volume's leader has taken, and stored.
     pub bytes: u64,
+    /// What it has taken, and still lists as lost.
+    pub unstored_bytes: u64,
     /// What is still lost.
     pub lost: Option<api::LostBlocks>,
     /// The objects of the backup that were needed, and could not be read.
@@ -55,6 +57,10 @@ impl Cluster {
             repaired.lost = self.persist(|| self.lost_blocks(name, false))?;
             let left_bytes: u64 = repaired.lost.as_ref().map_or(0, |lost| lost.bytes);
             if left_bytes <= expected_bytes || begun.elapsed() >= self.engines.timeout() {
+                if repaired.lost.as_ref().is_some_and(|lost| !lost.truncated) {
+                    repaired.unstored_bytes = left_bytes.saturating_sub(expected_bytes).min(repaired.bytes);
+                    repaired.bytes -= repaired.unstored_bytes;
+                }
                 return Ok(repaired);
             }
             thread::sleep(PAUSE);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{DamageCounts, DeviceId};
+use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest};
 use cairn_sim::cluster::{Cluster, SECOND};
 
 use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
@@ -89,12 +89,40 @@ fn sectors_that_do_not_take_a_repair_fail_the_scrub_and_do_not_stop_collection()
     cluster.nodes[0].disk.is_out_of_spares = true;
     let damage: DamageCounts = scrub(&mut cluster, 0);
     assert_eq!((damage.repaired, damage.unrepairable), (0, places.len() as u64));
+    assert_eq!(cluster.nodes[0].is_startable, Some(false));
     for first in firsts().cycle().take(120) {
         let (offset, data): (u64, Bytes) = ((first + 1) * BLOCK_BYTES, vec![6; 249 << 12].into());
         let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(20));
         assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
     }
     assert!(firsts().all(|lba| is_readable(&mut cluster, device, lba)));
+}
+
+#[test]
+fn a_segment_with_one_known_bad_sector_is_wholly_readable_once_it_is_free() {
+    const BLOCKS: u64 = 2048;
+    let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
+    cluster.command(0, Command::Scrub(ScrubRequest::Stop)).unwrap();
+    let overwrite = |cluster: &mut Cluster| {
+        (0..BLOCKS)
+            .step_by(256)
+            .for_each(|first| write(cluster, device, first..first + 256));
+    };
+    overwrite(&mut cluster);
+    let geometry = cluster.nodes[0].config.geometry;
+    let segment: u32 = geometry.segment_of(place(&cluster, 1024)).unwrap();
+    spoil_segments(&mut cluster, segment..segment + 1);
+    assert!(!is_readable(&mut cluster, device, 1024));
+    let offset: u64 = geometry.segment_offset(segment);
+    let readable = |cluster: &Cluster| {
+        let offsets = (offset..geometry.segment_end(segment)).step_by(BLOCK_SIZE as usize);
+        offsets
+            .filter(|at| cluster.nodes[0].disk.read(*at, BLOCK_SIZE).is_ok())
+            .count()
+    };
+    // The log has not come round to it by then.
+    (0..3).for_each(|_| overwrite(&mut cluster));
+    assert_eq!(readable(&cluster), 512);
 }
 
 /// A sole replica whose segments each keep a few live blocks, the cold ones.

@@ -244,10 +244,11 @@ impl Shared {
             result => {
                 block.is_damaged = true;
                 let (group, block, crc) = (job.group, block.block, block.crc);
+                let is_listed: bool = job.consumer == Consumer::Listed;
                 if result.is_err() {
-                    self.repairs.healing.note_unreadable(block);
+                    self.note_unreadable(block);
                 }
-                if job.consumer == Consumer::Listed {
+                if is_listed {
                     // It was counted when it was found, perhaps before a restart.
                     self.repairs.known.damaged(group, block, self.now);
                 } else {

@@ -18,8 +18,6 @@ pub const WRITE_BACKS_MAX: usize = 2;
 /// Write-backs that wait, for their frame to be vouched for or for the ones before: 16 MiB. What is beyond is repaired
 /// when it is read the next time.
 const WAITING_MAX: usize = 4096;
-/// Unreadable blocks that are remembered until their segments die. The others are left to the scrub of the unused space.
-const UNREADABLE_MAX: usize = 1 << 16;
 /// Of one write that clears a segment: 1 MiB.
 const CLEAR_BLOCKS: usize = 256;
 /// Write-backs of a block that fail to read back, after which its sector counts as unwritable.
@@ -45,17 +43,11 @@ pub(super) struct Healing {
     checking: BTreeMap<u64, Heal>,
     /// The right bytes of blocks whose sectors do not take them, and when that was last seen.
     unwritable: BTreeMap<u64, (Box<[u8]>, Timestamp)>,
-    /// Blocks whose reads have failed, and that nothing has written since.
+    /// The first blocks of the segments in which a read has failed since they were last free.
     unreadable: BTreeSet<u64>,
 }
 
 impl Healing {
-    pub(super) fn note_unreadable(&mut self, block: u64) {
-        if self.unreadable.len() < UNREADABLE_MAX {
-            self.unreadable.insert(block);
-        }
-    }
-
     pub(super) fn forget(&mut self, group: GroupId) {
         // What is under way ends by itself, and does no harm: a dropped group's blocks are not used for anything else.
         self.waiting.retain(|heal| heal.group != Some(group));
@@ -141,28 +133,34 @@ impl Shared {
         });
     }
 
-    /// Overwrites a dead segment that has unreadable blocks, which keeps it from becoming free meanwhile. A start reads free segments, and
-    /// refuses the disk for a read error in one. Bad sectors come in clusters, and nothing has read the dead blocks, so only a readable
-    /// header stays. Returns whether there are no such blocks.
+    /// A read of this block has failed.
+    pub(crate) fn note_unreadable(&mut self, block: u64) {
+        let segment: Range<u64> = self.segments.blocks_of(self.segments.segment_of(block));
+        self.repairs.healing.unreadable.insert(segment.start);
+    }
+
+    /// Overwrites a dead segment in which a read has failed, which keeps it from becoming free meanwhile. A start reads free segments, and
+    /// refuses the disk for a read error in one. Bad sectors come in clusters, and nothing has read the dead blocks, so all are written.
+    /// Returns whether there is no need to.
     pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) -> bool {
         let healing: &mut Healing = &mut self.repairs.healing;
-        let Some(&first) = healing.unreadable.range(blocks.clone()).next() else {
-            return true;
-        };
-        let starts = (first.min(blocks.start + 1)..blocks.end).step_by(CLEAR_BLOCKS);
         if healing.waiting.len() >= WAITING_MAX {
-            return false;
+            return !healing.unreadable.contains(&blocks.start);
         }
-        healing.unreadable.retain(|block| !blocks.contains(block));
+        if !healing.unreadable.remove(&blocks.start) {
+            return true;
+        }
         let length = |blocks: usize| blocks * BLOCK_SIZE as usize;
         let zeros: Bytes = self.memory.filled(length(CLEAR_BLOCKS), &mut |buffer| buffer.fill(0));
-        healing.waiting.extend(starts.map(|block| Heal {
-            group: None,
-            lba: None,
-            block,
-            data: zeros.slice(..length((block..blocks.end).take(CLEAR_BLOCKS).count())),
-            failures: 0,
-        }));
+        healing
+            .waiting
+            .extend(blocks.clone().step_by(CLEAR_BLOCKS).map(|block| Heal {
+                group: None,
+                lba: None,
+                block,
+                data: zeros.slice(..length((block..blocks.end).take(CLEAR_BLOCKS).count())),
+                failures: 0,
+            }));
         false
     }
 
@@ -185,7 +183,6 @@ impl Shared {
         let Some(heal) = self.repairs.healing.under_way.remove(&io) else {
             return false;
         };
-        self.repairs.healing.unreadable.remove(&heal.block);
         if heal.group.is_some() {
             let block: u64 = heal.block;
             self.repairs.healing.checking.insert(block, heal);

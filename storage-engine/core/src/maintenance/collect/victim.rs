@@ -227,7 +227,10 @@ impl Victim {
                 self.stretches.push((block, bytes));
             }
             // Its headers cannot be read: the maps know what is in it.
-            Err(_) if is_looking => self.at = self.end,
+            Err(_) if is_looking => {
+                shared.note_unreadable(block);
+                self.at = self.end;
+            }
             Err(_) if !self.reads_apart => self.has_failed = true,
             Err(_) => {
                 if let Some(moving) = self.wanted.pop_front() {

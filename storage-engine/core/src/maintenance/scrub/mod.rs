@@ -327,6 +327,8 @@ impl Scrub {
         );
         self.last = Some((report, shared.now));
         let has_failed: Option<bool> = match fitness {
+            // The log may be written to such a sector next.
+            _ if shared.repairs.unwritable_since(pass.began) > 0 => Some(true),
             Fitness::Fit => Some(false),
             Fitness::Unreadable => Some(true),
             Fitness::NotReplaced | Fitness::NotRewritten => None,

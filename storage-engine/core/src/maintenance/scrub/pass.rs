@@ -71,7 +71,7 @@ pub(super) enum Scope {
 }
 
 pub(super) struct Pass {
-    began: Timestamp,
+    pub(super) began: Timestamp,
     pub(super) bytes_per_s: u64,
     pub(super) scope: Scope,
     /// Somebody has asked for it. Later requests join it.
