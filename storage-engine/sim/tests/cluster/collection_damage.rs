@@ -208,12 +208,17 @@ fn an_outage_does_not_shorten_the_wait_for_later_read_errors() {
 }
 
 #[test]
-fn an_outage_that_only_delays_reads_does_not_count_either() {
-    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(2));
+fn an_outage_whose_reads_fail_slowly_does_not_count_either() {
+    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(1));
     churn.spoil_cold_blocks();
+    churn.step(Duration::from_secs(4));
+    churn.cluster.nodes[0].disk.read_errors_percent = 100;
+    for _ in 0..100 {
+        churn.cluster.nodes[0].reads_stalled_until = churn.cluster.now + SECOND * 3 / 10;
+        churn.cluster.run(Duration::from_micros(300_001));
+    }
+    churn.cluster.nodes[0].disk.read_errors_percent = 0;
     churn.step(Duration::from_secs(8));
-    churn.cluster.hang_disk(0, 32 * SECOND, true);
-    churn.step(Duration::from_secs(45));
     churn.end_errors_and_check();
 }
 
