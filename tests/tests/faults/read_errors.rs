@@ -108,12 +108,21 @@ fn a_scrub_that_repairs_every_lost_block_succeeds() -> Result<()> {
 fn a_repair_that_the_drive_does_not_keep_is_not_reported_as_one() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         let [vault, key]: [String; 2] = ["vault", "key"].map(|name| cluster.dir().join(name).display().to_string());
-        ok(cluster, &format!("backup target add vault dir {vault} --recovery-key-file {key}"))?;
+        ok(
+            cluster,
+            &format!("backup target add vault dir {vault} --recovery-key-file {key}"),
+        )?;
         ok(cluster, "backup create v --to vault")?;
-        faulty.disk.spoil_for_good(rot::places(&faulty.backing, &rot::marked(1))?[0]);
+        faulty
+            .disk
+            .spoil_for_good(rot::places(&faulty.backing, &rot::marked(1))?[0]);
         scrub_exits_with(cluster, 1)?;
         let ran = cluster.run(&["volume", "repair", "v", "--from", "vault/v", "-o", "json"])?;
-        ensure!(ran.code == Some(1) && ran.text().contains("did not keep"), "{}", ran.text());
+        ensure!(
+            ran.code == Some(1) && ran.text().contains("did not keep"),
+            "{}",
+            ran.text()
+        );
         ensure!(ran.json()?["repaired_bytes"] == 0, "{}", ran.text());
         Ok(())
     })
