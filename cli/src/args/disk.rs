@@ -176,6 +176,9 @@ pub struct ScrubArgs {
     /// Rate of this pass in bytes per second, instead of the configured `scrub_rate`
     #[arg(long, value_parser = parse_size, requires = "disk", conflicts_with = "stop")]
     pub rate: Option<ByteSize>,
+    /// Also read the unused space for bad sectors, which takes as long as a pass of a full disk
+    #[arg(long, requires = "disk", conflicts_with = "stop")]
+    pub surface: bool,
     /// Wait until the pass ends, for at most `--timeout`
     #[arg(long, requires = "disk", conflicts_with = "stop")]
     pub wait: bool,

@@ -27,6 +27,7 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
         disk_id: disk::resolve(context, disk).await?,
         action: match args.stop {
             true => ScrubAction::Stop,
+            false if args.surface => ScrubAction::BeginSurface,
             false => ScrubAction::Begin,
         }
         .into(),

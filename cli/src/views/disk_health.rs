@@ -41,7 +41,7 @@ fn describe(symptom: i32) -> (&'static str, &'static str) {
         ),
         DiskSymptom::Unstartable => (
             "unstartable",
-            "it was truncated or overwritten, or does not keep its own structures, so it may not start again",
+            "it was truncated or overwritten, or does not keep what is written to it, so it may not start again",
         ),
         DiskSymptom::BadBlocks => ("bad-blocks", "it keeps losing blocks"),
         DiskSymptom::SpareLow => ("spare-low", "the drive is running out of spare capacity"),

@@ -306,7 +306,7 @@ impl Control for Service {
             took_ms: 700,
         };
         match request.action() {
-            ScrubAction::Begin => {
+            ScrubAction::Begin | ScrubAction::BeginSurface => {
                 (scrub.running, scrub.next_in_s) = (Some(pass(0)), None);
                 scrub.blocks_expected = 512;
                 scrub.bytes_per_s = request.bytes_per_s.max(1 << 20);

@@ -79,6 +79,8 @@ struct Running {
     /// Groups whose creation waits for a frame.
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
+    /// See [`Core::wind_down`].
+    is_winding_down: bool,
     scrub: Scrub,
     verifier: Verifier,
     lost_review: LostReview,
@@ -294,6 +296,20 @@ impl Core {
         matches!(&self.phase, Phase::Running(running) if running.gateways.values().any(|gateway| !gateway.is_idle()))
     }
 
+    /// All connections to clients and peers are closed, and the core starts no more writes for volumes. It is asked after each turn from
+    /// then on, and returns whether it can stop. An earlier stop is safe, but the next start might meet a bad sector.
+    pub fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
+        let mut is_done: bool = true;
+        self.run(now, effects, |running| {
+            let is_first_call: bool = !std::mem::replace(&mut running.is_winding_down, true);
+            is_done = running.scrub.wind_down(&running.shared, is_first_call);
+            if !is_done {
+                running.settle();
+            }
+        });
+        is_done
+    }
+
     /// When a [`Event::Tick`] is wanted at the latest.
     pub fn next_deadline(&self) -> Timestamp {
         match &self.phase {
@@ -382,6 +398,7 @@ impl Running {
             durable_commands: BTreeMap::new(),
             created: BTreeMap::new(),
             hand_over: None,
+            is_winding_down: false,
             scrub: Scrub::new(config.limits.scrub, now),
             verifier: Verifier::default(),
             lost_review: LostReview::default(),
@@ -706,8 +723,8 @@ impl Running {
         if let ReadPurpose::Collect(read) = purpose {
             return self.collector.read(shared, &mut self.groups, read, result);
         }
-        if let ReadPurpose::WriteBack { block } = purpose {
-            return shared.read_back(block, &result);
+        if let ReadPurpose::WriteBack { write } = purpose {
+            return shared.read_back(write, &result);
         }
         if let ReadPurpose::DiscardedPages { serial } = purpose {
             return shared.discarded_read(serial, result);
@@ -805,7 +822,8 @@ impl Running {
 
     /// Drives every group that changed.
     fn drive(&mut self) {
-        if self.opening.is_none() {
+        let is_serving: bool = self.opening.is_none() && !self.is_winding_down;
+        if is_serving {
             self.retry();
             while let Some(number) = self.shared.throttle.take_due(self.shared.now) {
                 self.for_peer(number, Group::resume_catch_up);
@@ -816,7 +834,7 @@ impl Running {
         }
         loop {
             self.exchange();
-            if !self.flattener.is_idle() && self.dirty.is_empty() && self.opening.is_none() {
+            if !self.flattener.is_idle() && self.dirty.is_empty() && is_serving {
                 self.dirty
                     .extend(self.flattener.step(&mut self.shared, &mut self.groups));
             }

@@ -22,6 +22,10 @@ pub trait Machine: Send + 'static {
     fn next_deadline(&self) -> Timestamp;
     /// Whether volumes are held for clients, or are being given back.
     fn holds_volumes(&self) -> bool;
+    /// Once all connections are closed, and after each turn from then on: whether it can stop.
+    fn wind_down(&mut self, _now: Timestamp, _effects: &mut Vec<Effect>) -> bool {
+        true
+    }
 }
 
 impl Machine for cairn_core::Core {
@@ -51,5 +55,9 @@ impl Machine for cairn_core::Core {
 
     fn holds_volumes(&self) -> bool {
         Self::holds_volumes(self)
+    }
+
+    fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
+        Self::wind_down(self, now, effects)
     }
 }

@@ -41,6 +41,8 @@ use crate::watchdog::{SLEEP_MAX, Watchdog};
 
 /// How long a thread that was asked to stop goes on to answer what clients have in flight.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long it then goes on for the core alone.
+const WIND_DOWN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What a loop is made of.
 pub(crate) struct Parts {
@@ -137,8 +139,27 @@ impl<'a, M: Machine> Turner<'a, M> {
                 self.streams.close_all(&mut self.context);
             }
         }
+        self.wind_down()?;
         self.close();
         self.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Turns until the core has prepared its disk for the next start, which it can finish only now that nothing is written any more.
+    fn wind_down(&mut self) -> Result<(), Failure> {
+        let stop_at: Timestamp = *self.stop_at.insert(self.context.now.after(WIND_DOWN_TIME_MAX));
+        self.close_connections();
+        while self.failure.is_none() && !self.machine.wind_down(self.context.now, &mut self.effects) {
+            if self.context.now >= stop_at {
+                tracing::info!("a disk stops before it has read all that its next start searches");
+                break;
+            }
+            self.carry_out();
+            self.disk.flush(&mut self.context);
+            self.turn()?;
+            // The engine may have handed over a connection meanwhile.
+            self.close_connections();
+        }
+        Ok(())
     }
 
     fn turn(&mut self) -> Result<(), Failure> {
@@ -338,11 +359,15 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.context.now >= stop_at || owes_nothing
     }
 
-    /// Ends all connections. The ring waits for its operations when it is dropped.
-    fn close(&mut self) {
+    fn close_connections(&mut self) {
         self.streams.close_all(&mut self.context);
         self.links.close_all(&mut self.context);
         self.inbounds.close_all();
+    }
+
+    /// Ends all connections. The ring waits for its operations when it is dropped.
+    fn close(&mut self) {
+        self.close_connections();
         self.context.events.clear();
         self.commands.clear();
         tracing::debug!(

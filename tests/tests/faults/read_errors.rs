@@ -24,6 +24,15 @@ impl Faulty {
     fn spoil(&self, content: &[u8]) -> Result<()> {
         rot::places(&self.backing, content).map(|places| self.disk.spoil(places))
     }
+
+    /// One block in each MiB that was never written, and the first superblock.
+    fn spoil_blank_space(&self) -> Result<()> {
+        let content: Vec<u8> = std::fs::read(&self.backing)?;
+        let blocks = (0..).step_by(4096).zip(content.chunks_exact(4096));
+        let blank = blocks.skip(384).step_by(256).filter(|(_, block)| *block == [0; 4096]);
+        self.disk.spoil(blank.map(|(offset, _)| offset).chain([0]).collect());
+        Ok(())
+    }
 }
 
 fn with_faulty_disk(work: impl FnOnce(&mut Cluster, &Faulty) -> Result<()>) -> Result<()> {
@@ -145,13 +154,26 @@ fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Resu
 }
 
 #[test]
+fn a_start_after_a_surface_scan_and_a_crash_meets_no_bad_sector() -> Result<()> {
+    with_faulty_disk(|cluster, faulty| {
+        faulty.spoil_blank_space()?;
+        ok(
+            cluster,
+            &format!("disk scrub {} --surface --rate 1GiB --wait", cluster.disk_id(0)?),
+        )?;
+        let mut writer: Client = client(cluster, 0)?;
+        (0..12).try_for_each(|_| writer.write(3 << 20, &vec![7; 1 << 20]))?;
+        cluster.engines[0].kill()?;
+        cluster.start_engines()?;
+        cluster.wait_ready()?;
+        is_intact(cluster, 0)
+    })
+}
+
+#[test]
 fn an_engine_that_stops_rewrites_what_its_next_start_could_not_read() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
-        let content: Vec<u8> = std::fs::read(&faulty.backing)?;
-        // One block in each MiB that was never written, and the first superblock.
-        let blocks = (0..).step_by(4096).zip(content.chunks_exact(4096));
-        let blank = blocks.skip(384).step_by(256).filter(|(_, block)| *block == [0; 4096]);
-        faulty.disk.spoil(blank.map(|(offset, _)| offset).chain([0]).collect());
+        faulty.spoil_blank_space()?;
         cluster.engines[0].terminate(PATIENCE)?;
         let log: String = cluster.engines[0].log();
         if log.contains("stops before it has read") {

@@ -2910,6 +2910,8 @@ pub enum ScrubAction {
     /// replaces a periodic pass; a requested one goes on at the new rate
     Begin = 1,
     Stop = 2,
+    /// also reads the unused space; earlier releases refuse it
+    BeginSurface = 3,
 }
 impl ScrubAction {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2921,6 +2923,7 @@ impl ScrubAction {
             Self::Unspecified => "SCRUB_ACTION_UNSPECIFIED",
             Self::Begin => "SCRUB_ACTION_BEGIN",
             Self::Stop => "SCRUB_ACTION_STOP",
+            Self::BeginSurface => "SCRUB_ACTION_BEGIN_SURFACE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2929,6 +2932,7 @@ impl ScrubAction {
             "SCRUB_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
             "SCRUB_ACTION_BEGIN" => Some(Self::Begin),
             "SCRUB_ACTION_STOP" => Some(Self::Stop),
+            "SCRUB_ACTION_BEGIN_SURFACE" => Some(Self::BeginSurface),
             _ => None,
         }
     }

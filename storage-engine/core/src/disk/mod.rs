@@ -131,8 +131,8 @@ pub(crate) enum ReadPurpose {
     Uncommitted { group: GroupId, serial: u64, index: u64 },
     /// A block that may be damaged, once more and by itself.
     RepairProbe { group: GroupId, job: u64, place: usize },
-    /// A block that a repair has just written.
-    WriteBack { block: u64 },
+    /// What this write-back has just written.
+    WriteBack { write: IoId },
     /// Blocks that are read to find damage, by the number of the read.
     Scrub { group: GroupId, serial: u64 },
     /// A copy of the superblock, to find damage.
@@ -383,7 +383,7 @@ impl Shared {
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
         for segment in self.segments.quiet_dead(oldest) {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
-            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || !self.clear_unreadable(&blocks) {
+            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || !self.clear_if_suspect(segment) {
                 continue;
             }
             let freed: SegmentEpoch = self.segments.free(segment);

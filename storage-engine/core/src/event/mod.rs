@@ -344,6 +344,11 @@ pub enum ScrubRequest {
         /// Bytes a second; `None` for the pace that is set.
         bytes_per_s: Option<u64>,
     },
+    /// The same, with a scan of the disk's whole surface. A pass without one is replaced.
+    BeginSurface {
+        /// As above.
+        bytes_per_s: Option<u64>,
+    },
     /// End the pass that goes on. The next one begins when it would have.
     Stop,
     /// The engine is about to stop. Replace the pass by a short one, of the superblocks and the unused space that the next start reads.

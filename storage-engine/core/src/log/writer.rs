@@ -425,6 +425,11 @@ impl LogWriter {
         self.free.add(freed);
     }
 
+    /// Whether the segment may be begun.
+    pub(crate) fn is_free(&self, segment: u32) -> bool {
+        self.free.has(segment)
+    }
+
     /// How many segments may be begun.
     pub fn free_segments_count(&self) -> usize {
         self.free.len()

@@ -90,12 +90,13 @@ fn action(request: &api::ScrubDiskRequest, regions: u64) -> Result<Option<ScrubR
     match api::ScrubAction::try_from(request.action) {
         Ok(api::ScrubAction::Unspecified) => Ok(None),
         Ok(api::ScrubAction::Begin) => Ok(Some(ScrubRequest::Begin { bytes_per_s })),
+        Ok(api::ScrubAction::BeginSurface) => Ok(Some(ScrubRequest::BeginSurface { bytes_per_s })),
         Ok(api::ScrubAction::Stop) => Ok(Some(ScrubRequest::Stop)),
         Err(_) => Err(Status::invalid_argument(format!("unknown action {}", request.action))),
     }
 }
 
-/// Has a disk rewrite the unreadable blocks that its next start would meet. A stop is safe without that.
+/// Has a disk rewrite the unreadable blocks that its next start would meet, while it still serves. Its thread does the rest when it stops.
 pub(crate) async fn before_stop(thread: &Arc<dyn DiskThread>) {
     let pass = async {
         let mut request: Option<ScrubRequest> = Some(ScrubRequest::BeforeStop);
@@ -106,9 +107,7 @@ pub(crate) async fn before_stop(thread: &Arc<dyn DiskThread>) {
             tokio::time::sleep(BEFORE_STOP_POLL).await;
         }
     };
-    if tokio::time::timeout(BEFORE_STOP_MAX, pass).await.is_err() {
-        tracing::info!("a disk stops before it has read all that its next start searches");
-    }
+    let _ = tokio::time::timeout(BEFORE_STOP_MAX, pass).await;
 }
 
 async fn ask_disk(thread: &Arc<dyn DiskThread>, action: Option<ScrubRequest>) -> Result<ScrubStatus, AskError> {

@@ -342,6 +342,23 @@ impl Cluster {
         self.break_links(number);
     }
 
+    /// A node stops as a disk's thread does: its links are closed, and its core winds down. Its clients have to be idle.
+    pub fn stop(&mut self, number: usize) {
+        self.isolate(number);
+        let mut effects: Vec<Effect> = Vec::new();
+        loop {
+            let node = &mut self.nodes[number];
+            let time = node.clock.read(self.now);
+            if node.core.as_mut().is_none_or(|core| core.wind_down(time, &mut effects)) {
+                break;
+            }
+            self.carry_out(number, &mut effects);
+            self.run(Duration::from_millis(1));
+        }
+        self.crash(number);
+        self.heal();
+    }
+
     fn break_links(&mut self, number: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != number) {
             // What the dead node had sent may still arrive; what was on its way to it is gone.

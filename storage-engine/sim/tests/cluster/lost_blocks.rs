@@ -54,7 +54,7 @@ pub fn scrub(cluster: &mut Cluster, node: usize) -> DamageCounts {
 }
 
 /// Returns the report of the last whole pass.
-fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option<ScrubReport> {
+pub fn run_pass(cluster: &mut Cluster, node: usize, request: ScrubRequest) -> Option<ScrubReport> {
     cluster.command(node, Command::Scrub(request)).unwrap();
     for _ in 0..3000 {
         cluster.run(Duration::from_millis(100));
@@ -267,27 +267,6 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
     node.disk.rot(offset);
     assert_eq!(scrub(&mut cluster, leader).repaired, 1);
     assert_eq!(cluster.nodes[leader].disk.read(offset, BLOCK_SIZE).unwrap(), data);
-}
-
-#[test]
-fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
-    let (mut cluster, spec, mut device) = sole_replica();
-    let geometry = cluster.nodes[0].config.geometry;
-    for segment in 0..geometry.segment_count {
-        cluster.nodes[0]
-            .disk
-            .spoil(geometry.segment_end(segment) - 64 * BLOCK_BYTES);
-    }
-    for round in 0..20 {
-        (0..=round % 7).for_each(|_| write(&mut cluster, device, 8..208));
-        assert_eq!(run_pass(&mut cluster, 0, ScrubRequest::BeforeStop), None);
-        cluster.crash(0);
-        cluster.start(0);
-        cluster.await_recovery();
-        assert_eq!(cluster.nodes[0].failure, None, "round {round}");
-        device = cluster.open(0, &spec);
-        assert!(is_readable(&mut cluster, device, 0), "round {round}");
-    }
 }
 
 #[test]

@@ -13,6 +13,7 @@
 )]
 
 mod background;
+mod bad_sectors;
 mod catch_up;
 mod catch_up_state;
 mod checkpoints;

@@ -246,7 +246,7 @@ impl Shared {
                 let (group, block, crc) = (job.group, block.block, block.crc);
                 let is_listed: bool = job.consumer == Consumer::Listed;
                 if result.is_err() {
-                    self.note_unreadable(block);
+                    self.note_bad_sector(block);
                 }
                 if is_listed {
                     // It was counted when it was found, perhaps before a restart.

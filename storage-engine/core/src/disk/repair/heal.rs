@@ -1,14 +1,17 @@
-//! Writing found blocks back to their places; see the safety argument in [`super`].
+//! The queue of write-backs: found blocks go back to their places, and are read back. See the safety argument in [`super`].
+//!
+//! A write that does not read back is repeated after a pause, because a cable or a controller may be at fault rather than the sector.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use super::findings::Verdict;
-use crate::disk::{ReadPurpose, Shared, blocks_match};
+use crate::disk::{ReadPurpose, Shared};
 use crate::event::{Damage, DiskFault, Effect, IoId};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -18,51 +21,54 @@ pub const WRITE_BACKS_MAX: usize = 2;
 /// Write-backs that wait, for their frame to be vouched for or for the ones before: 16 MiB. What is beyond is repaired
 /// when it is read the next time.
 const WAITING_MAX: usize = 4096;
-/// Of one write that clears a segment: 1 MiB.
-const CLEAR_BLOCKS: usize = 256;
-/// Write-backs of a block that fail to read back, after which its sector counts as unwritable.
-const FAILURES_MAX: u32 = 3;
-/// Unwritable blocks whose bytes are kept: 16 MiB. The others are fetched again when they are needed.
-const UNWRITABLE_MAX: usize = 4096;
+/// Something is written so often, with this pause, before the drive is said not to keep it.
+pub(crate) const REWRITES_MAX: u32 = 4;
+pub(crate) const REWRITE_PAUSE: Duration = Duration::from_secs(3);
 
-struct Heal {
-    /// `None` for blocks that are only cleared.
-    group: Option<GroupId>,
+/// Whose block is repaired.
+#[derive(Clone, Copy)]
+pub(super) struct Owner {
+    pub(super) group: GroupId,
     /// Its address in the volume, unless it was requested as the payload of an entry.
-    lba: Option<u64>,
-    block: u64,
-    data: Bytes,
-    failures: u32,
+    pub(super) lba: Option<u64>,
+}
+
+pub(super) struct Heal {
+    /// `None` for zeros over blocks that hold nothing ([`super::clear`]).
+    pub(super) owner: Option<Owner>,
+    pub(super) block: u64,
+    pub(super) data: Bytes,
+    /// How often it has not read back.
+    pub(super) failures: u32,
 }
 
 #[derive(Default)]
 pub(super) struct Healing {
     waiting: VecDeque<Heal>,
     under_way: BTreeMap<IoId, Heal>,
-    /// Written, and being read back.
-    checking: BTreeMap<u64, Heal>,
-    /// The right bytes of blocks whose sectors do not take them, and when that was last seen.
-    unwritable: BTreeMap<u64, (Box<[u8]>, Timestamp)>,
-    /// The first blocks of the segments in which a read has failed since they were last free.
-    unreadable: BTreeSet<u64>,
+    /// Written, and being read back, by the number of the write.
+    checking: BTreeMap<IoId, Heal>,
+    /// With the time of the next attempt, in order.
+    paused: VecDeque<(Timestamp, Heal)>,
 }
 
 impl Healing {
-    pub(super) fn forget(&mut self, group: GroupId) {
-        // What is under way ends by itself, and does no harm: a dropped group's blocks are not used for anything else.
-        self.waiting.retain(|heal| heal.group != Some(group));
+    /// Drops those that are not under way, if `is_dropped`. The others end by themselves.
+    pub(super) fn cancel(&mut self, is_dropped: impl Fn(&Heal) -> bool) {
+        self.waiting.retain(|heal| !is_dropped(heal));
+        self.paused.retain(|(_, heal)| !is_dropped(heal));
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waiting.len() + self.under_way.len() + self.checking.len()
+        self.waiting.len() + self.under_way.len() + self.checking.len() + self.paused.len()
     }
 
-    pub(super) fn forget_blocks(&mut self, blocks: &Range<u64>) {
-        self.unwritable.retain(|block, _| !blocks.contains(block));
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting.len() + self.paused.len() >= WAITING_MAX
     }
 
-    pub(super) fn unwritable_since(&self, since: Timestamp) -> u64 {
-        self.unwritable.values().filter(|(_, at)| *at >= since).count() as u64
+    pub(super) fn paused(&self) -> impl Iterator<Item = &Heal> {
+        self.paused.iter().map(|(_, heal)| heal)
     }
 
     fn all(&self) -> impl Iterator<Item = &Heal> {
@@ -70,6 +76,7 @@ impl Healing {
             .iter()
             .chain(self.under_way.values())
             .chain(self.checking.values())
+            .chain(self.paused())
     }
 
     pub(super) fn oldest(&self) -> Option<IoId> {
@@ -80,14 +87,24 @@ impl Healing {
         self.all().any(|heal| blocks.contains(&heal.block))
     }
 
-    fn push(&mut self, heal: Heal) {
-        if !self.has(heal.block) && self.waiting.len() < WAITING_MAX {
-            self.waiting.push_back(heal);
+    /// Queues it, unless its block is there already or the queue is full.
+    pub(super) fn offer(&mut self, heal: Heal) {
+        if !self.is_full() && !self.is_about(&(heal.block..heal.block + 1)) {
+            self.push(heal);
         }
     }
 
-    fn has(&self, block: u64) -> bool {
-        self.all().any(|heal| heal.block == block)
+    pub(super) fn push(&mut self, heal: Heal) {
+        self.waiting.push_back(heal);
+    }
+
+    pub(super) fn pause(&mut self, heal: Heal, now: Timestamp) {
+        self.paused.push_back((now.after(REWRITE_PAUSE), heal));
+    }
+
+    pub(super) fn tick(&mut self, now: Timestamp) {
+        let due: usize = self.paused.partition_point(|(at, _)| *at <= now);
+        self.waiting.extend(self.paused.drain(..due).map(|(_, heal)| heal));
     }
 
     /// The next one whose frame is vouched for.
@@ -112,56 +129,12 @@ impl Shared {
             // Another repair of the block was faster.
             return;
         }
-        self.repairs.healing.push(Heal {
-            group: Some(group),
-            lba,
+        self.repairs.healing.offer(Heal {
+            owner: Some(Owner { group, lba }),
             block,
             data: data.clone(),
             failures: 0,
         });
-    }
-
-    /// Plans to write zeros to an unreadable block that holds nothing. Its segment is not reused meanwhile.
-    pub(crate) fn clear_block(&mut self, block: u64) {
-        let data: Bytes = self.memory.filled(BLOCK_SIZE as usize, &mut |buffer| buffer.fill(0));
-        self.repairs.healing.push(Heal {
-            group: None,
-            lba: None,
-            block,
-            data,
-            failures: 0,
-        });
-    }
-
-    /// A read of this block has failed.
-    pub(crate) fn note_unreadable(&mut self, block: u64) {
-        let segment: Range<u64> = self.segments.blocks_of(self.segments.segment_of(block));
-        self.repairs.healing.unreadable.insert(segment.start);
-    }
-
-    /// Overwrites a dead segment in which a read has failed, which keeps it from becoming free meanwhile. A start reads free segments, and
-    /// refuses the disk for a read error in one. Bad sectors come in clusters, and nothing has read the dead blocks, so all are written.
-    /// Returns whether there is no need to.
-    pub(crate) fn clear_unreadable(&mut self, blocks: &Range<u64>) -> bool {
-        let healing: &mut Healing = &mut self.repairs.healing;
-        if healing.waiting.len() >= WAITING_MAX {
-            return !healing.unreadable.contains(&blocks.start);
-        }
-        if !healing.unreadable.remove(&blocks.start) {
-            return true;
-        }
-        let length = |blocks: usize| blocks * BLOCK_SIZE as usize;
-        let zeros: Bytes = self.memory.filled(length(CLEAR_BLOCKS), &mut |buffer| buffer.fill(0));
-        healing
-            .waiting
-            .extend(blocks.clone().step_by(CLEAR_BLOCKS).map(|block| Heal {
-                group: None,
-                lba: None,
-                block,
-                data: zeros.slice(..length((block..blocks.end).take(CLEAR_BLOCKS).count())),
-                failures: 0,
-            }));
-        false
     }
 
     /// Starts the write-backs that may go now.
@@ -179,59 +152,42 @@ impl Shared {
     }
 
     /// A write has ended well; true if it was a write-back.
-    pub(crate) fn healed(&mut self, io: IoId) -> bool {
-        let Some(heal) = self.repairs.healing.under_way.remove(&io) else {
+    pub(crate) fn healed(&mut self, write: IoId) -> bool {
+        let Some(heal) = self.repairs.healing.under_way.remove(&write) else {
             return false;
         };
-        if heal.group.is_some() {
-            let block: u64 = heal.block;
-            self.repairs.healing.checking.insert(block, heal);
-            self.read(block * BLOCK_BYTES, BLOCK_SIZE, ReadPurpose::WriteBack { block });
-        }
+        let length: u32 = u32::try_from(heal.data.len()).unwrap_or(u32::MAX);
+        self.read(heal.block * BLOCK_BYTES, length, ReadPurpose::WriteBack { write });
+        self.repairs.healing.checking.insert(write, heal);
         true
     }
 
     /// A write-back was read back. A drive that has run out of spare sectors completes the write, and the block stays bad.
-    pub(crate) fn read_back(&mut self, block: u64, result: &Result<Bytes, DiskFault>) {
-        let healing: &mut Healing = &mut self.repairs.healing;
-        let Some(mut heal) = healing.checking.remove(&block) else {
+    pub(crate) fn read_back(&mut self, write: IoId, result: &Result<Bytes, DiskFault>) {
+        let Some(mut heal) = self.repairs.healing.checking.remove(&write) else {
             return;
         };
-        let Some(group) = heal.group else { return };
-        let was_unwritable: bool = healing.unwritable.remove(&block).is_some();
-        if result.as_ref().is_ok_and(|data| *data == heal.data) {
+        let is_kept: bool = result.as_ref().is_ok_and(|data| *data == heal.data);
+        heal.failures += u32::from(!is_kept);
+        let Some(owner @ Owner { group, lba }) = heal.owner else {
+            return self.cleared(heal, is_kept);
+        };
+        let block: u64 = heal.block;
+        if is_kept {
             tracing::info!(%group, disk_block = block, "a damaged block was repaired");
+            self.repairs.unwritable.remove(block);
             self.repairs.known.healed(block);
             self.count_damage(group, Damage::Repaired, 1);
-            return self.note_finding(group, heal.lba, block, Verdict::Intact);
+            return self.note_finding(group, lba, block, Verdict::Intact);
         }
-        heal.failures += 1;
-        if !was_unwritable {
-            if heal.failures < FAILURES_MAX {
-                return healing.waiting.push_back(heal);
-            }
-            tracing::error!(%group, disk_block = block, "a damaged block stays damaged after it was rewritten");
+        self.note_bad_sector(block);
+        if self.repairs.unwritable.has(block) {
+            return;
         }
-        if healing.unwritable.len() >= UNWRITABLE_MAX
-            && let Some((&oldest, _)) = healing.unwritable.iter().min_by_key(|(_, (_, at))| *at)
-        {
-            healing.unwritable.remove(&oldest);
+        if heal.failures < REWRITES_MAX {
+            return self.repairs.healing.pause(heal, self.now);
         }
-        // A copy, since the bytes may be part of a large buffer.
-        healing.unwritable.insert(block, (heal.data[..].into(), self.now));
-    }
-
-    /// The bytes of a single block whose sector has not taken them, for garbage collection to move.
-    pub(crate) fn take_unwritable(&mut self, block: u64, crcs: &[u32]) -> Option<Bytes> {
-        let (kept, _) = self
-            .repairs
-            .healing
-            .unwritable
-            .remove(&block)
-            .filter(|_| crcs.len() == 1)?;
-        let data: Bytes = self
-            .memory
-            .filled(kept.len(), &mut |buffer| buffer.copy_from_slice(&kept));
-        blocks_match(&data, crcs).then_some(data)
+        tracing::error!(%group, disk_block = block, "a damaged block stays damaged after it was rewritten");
+        self.repairs.unwritable.insert(block, owner, &heal.data);
     }
 }

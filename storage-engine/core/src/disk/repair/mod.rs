@@ -28,8 +28,8 @@
 //!   its checksum. The location still belongs to that block: a segment is not reused while a repair or write-back refers to it
 //!   (`disk::space::segments`).
 //! - *A failed write-back* is treated like any failed durable write: the disk's state can no longer be trusted.
-//! - *A completed write-back* is read back. If it does not read back, the block is not repaired, and its bytes are kept for garbage
-//!   collection, which could otherwise never free its segment.
+//! - *A completed write-back* is read back. If it does not read back, the block is not repaired, and its bytes are kept
+//!   ([`unwritable`]). Its segment is tested before it is used again ([`clear`]).
 //!
 //! # Serving peers ([`serve`])
 //! The map or the log gives the location, and the block is read from the disk. If it is corrupt here too, that is counted and reported
@@ -40,13 +40,16 @@
 //! left to the block's next read. One message requests at most the blocks of one entry.
 
 pub(crate) mod ask;
+mod clear;
 pub(crate) mod findings;
 mod heal;
 mod known;
 pub(crate) mod lost;
 pub(crate) mod serve;
+mod unwritable;
 
 pub use heal::WRITE_BACKS_MAX;
+pub(crate) use heal::{REWRITE_PAUSE, REWRITES_MAX};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -111,6 +114,8 @@ pub(crate) struct Repairs {
     asking: ask::Asking,
     serving: serve::Serving,
     healing: heal::Healing,
+    unwritable: unwritable::Unwritable,
+    clearing: clear::Clearing,
     known: known::KnownDamage,
     totals: DamageCounts,
     ended: VecDeque<Ended>,
@@ -118,6 +123,8 @@ pub(crate) struct Repairs {
     pub(crate) lost: lost::LostList,
     /// A retry of the listed blocks was asked for, and has not ended.
     pub(crate) is_retry_owed: bool,
+    /// The drive has shown a bad sector since the last whole surface scan.
+    pub(crate) is_surface_owed: bool,
     /// The disks with a fenced replica of each volume.
     donors: BTreeMap<GroupId, Vec<DiskId>>,
 }
@@ -139,12 +146,15 @@ impl Repairs {
             asking: ask::Asking::new(now.as_nanos()),
             serving: serve::Serving::default(),
             healing: heal::Healing::default(),
+            unwritable: unwritable::Unwritable::default(),
+            clearing: clear::Clearing::default(),
             known: known::KnownDamage::default(),
             totals: DamageCounts::default(),
             ended: VecDeque::new(),
             findings: VecDeque::new(),
             lost: lost::LostList::default(),
             is_retry_owed: false,
+            is_surface_owed: false,
             donors: BTreeMap::new(),
         }
     }
@@ -194,12 +204,12 @@ impl Repairs {
     /// These blocks of the disk are used for something else from now on.
     pub(crate) fn forget_blocks(&mut self, blocks: &Range<u64>) {
         self.known.forget_blocks(blocks);
-        self.healing.forget_blocks(blocks);
+        self.unwritable.forget_blocks(blocks);
     }
 
-    /// Blocks that have stayed damaged after a write-back since then.
-    pub(crate) fn unwritable_since(&self, since: Timestamp) -> u64 {
-        self.healing.unwritable_since(since)
+    /// The places at which the drive does not keep what is written, each counted as one block.
+    pub(crate) fn unwritable_blocks(&self) -> u64 {
+        (self.unwritable.count() + self.clearing.failed_count()) as u64
     }
 
     /// What was noticed on the disk so far.
@@ -216,7 +226,10 @@ impl Repairs {
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.asking.forget(group);
         self.serving.forget(group);
-        self.healing.forget(group);
+        // What is under way does no harm: a dropped group's blocks are not used for anything else.
+        self.healing
+            .cancel(|heal| heal.owner.is_some_and(|owner| owner.group == group));
+        self.unwritable.forget(group);
         self.known.forget(group);
         self.ended.retain(|ended| ended.group != group);
         self.findings.retain(|finding| finding.group != group);
@@ -230,6 +243,14 @@ impl Shared {
         self.check_repairs();
         let now = self.now;
         self.repairs.known.tick(now);
+        self.repairs.healing.tick(now);
+        self.tick_quarantine();
+    }
+
+    /// Tries all [`Repairs::unwritable_blocks`] again, so that the count is current once the write-backs have ended.
+    pub(crate) fn retry_unwritable(&mut self) {
+        self.rewrite_unwritable();
+        self.rewrite_quarantined();
     }
 
     /// A block of the disk was read on its own, and does not match `crc` or cannot be read: logged and counted once. A placeholder is no

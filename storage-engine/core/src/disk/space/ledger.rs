@@ -57,6 +57,8 @@ pub(crate) struct Ledger {
     low: usize,
     /// Free segments that the checkpoint in progress, or else the next one, may take.
     checkpoint: usize,
+    /// The same for one that begins a segment.
+    checkpoint_max: usize,
     /// By how many segments the reserve has grown for checkpoints.
     extra: usize,
     /// Of each state transfer, and their sum.
@@ -80,6 +82,7 @@ impl Ledger {
             needed: needed_segments(geometry),
             low: config.limits.space.free_segments_low(geometry),
             checkpoint: 0,
+            checkpoint_max: 0,
             extra: 0,
             transfers: BTreeMap::new(),
             booked: Booking::default(),
@@ -144,13 +147,18 @@ impl Shared {
     /// Sets `segments` aside for the checkpoint in progress, or else the next one. One that begins a segment would take `segments_max`.
     pub(crate) fn fund_checkpoint(&mut self, segments: usize, segments_max: usize) {
         let ledger: &mut Ledger = &mut self.ledger;
-        ledger.checkpoint = segments;
+        (ledger.checkpoint, ledger.checkpoint_max) = (segments, segments_max);
         // The smallest reserve has one segment for checkpoints.
         ledger.extra = (RESERVE_SEGMENTS_MIN - 1 + segments_max).saturating_sub(ledger.reserve);
         self.log.set_floors(
             ledger.reserve(),
             (LOG_SEGMENTS_MIN + segments_max).max(ledger.reserve / 2),
         );
+    }
+
+    /// Whether the log, any checkpoint and garbage collection have their free segments, so that a dead one need not become free.
+    pub(crate) fn can_spare_segment(&self) -> bool {
+        self.log.free_segments_count() > LOG_SEGMENTS_MIN + self.ledger.checkpoint_max
     }
 
     /// Whether writers wait for free segments, or are about to.

@@ -35,6 +35,8 @@ pub(crate) enum Role {
     Index,
     /// Nothing any more, once all that was begun up to this operation has ended.
     Dead(IoId),
+    /// Nothing, because the drive does not keep writes there (`disk::repair::clear`).
+    Quarantined,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +63,7 @@ pub(crate) struct Segments {
     /// Which are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
     without_life: BTreeSet<u32>,
     dead: BTreeSet<u32>,
+    quarantined: BTreeSet<u32>,
     /// How many have the roles `Data`, `Cold` and `Index`.
     filled: [u32; 3],
     /// Which blocks are counted, as far as that is known.
@@ -82,6 +85,7 @@ impl Segments {
             live_blocks: 0,
             without_life: BTreeSet::new(),
             dead: BTreeSet::new(),
+            quarantined: BTreeSet::new(),
             filled: [0; 3],
             live: None,
         }
@@ -111,7 +115,7 @@ impl Segments {
     pub(crate) fn uses(&self) -> Vec<Option<SegmentUse>> {
         let of = |known: &Segment| {
             let head: HeadKind = match known.role {
-                Role::Data => HeadKind::Hot,
+                Role::Data | Role::Quarantined => HeadKind::Hot,
                 Role::Cold => HeadKind::Cold,
                 Role::Index => HeadKind::Index,
                 Role::Free | Role::Log | Role::Dead(_) => return None,
@@ -224,6 +228,23 @@ impl Segments {
         self.dead.remove(&segment);
         let epoch: u64 = self.epoch(segment) + 1;
         SegmentEpoch { segment, epoch }
+    }
+
+    /// A dead segment is not going to be freed.
+    pub(crate) fn quarantine(&mut self, segment: u32) {
+        self.set_role(segment, Role::Quarantined);
+        self.dead.remove(&segment);
+        self.quarantined.insert(segment);
+    }
+
+    /// The next checkpoint frees a quarantined segment after all.
+    pub(crate) fn end_quarantine(&mut self, segment: u32) {
+        self.set_role(segment, Role::Data);
+        self.quarantined.remove(&segment);
+    }
+
+    pub(crate) fn quarantined(&self) -> Vec<u32> {
+        self.quarantined.iter().copied().collect()
     }
 
     /// How many are dead and not free yet.

@@ -54,7 +54,7 @@ impl Shared {
             data,
             cold,
             index,
-            dead: u32::try_from(self.segments.dead_count()).unwrap_or(u32::MAX),
+            dead: u32::try_from(self.segments.dead_count() + self.segments.quarantined().len()).unwrap_or(u32::MAX),
         }
     }
 }

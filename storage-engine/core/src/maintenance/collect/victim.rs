@@ -228,7 +228,7 @@ impl Victim {
             }
             // Its headers cannot be read: the maps know what is in it.
             Err(_) if is_looking => {
-                shared.note_unreadable(block);
+                shared.note_bad_sector(block);
                 self.at = self.end;
             }
             Err(_) if !self.reads_apart => self.has_failed = true,

@@ -31,7 +31,7 @@ impl Ending {
         if self.generation.is_none() {
             let is_retried: bool = repairs.lost.is_empty() || !repairs.is_retry_owed;
             let is_settled: bool =
-                is_retried && repairs.write_backs() == 0 && repairs.findings.is_empty() && repairs.lost.is_shown();
+                is_retried && !shared.is_rewriting() && repairs.findings.is_empty() && repairs.lost.is_shown();
             if !is_settled && !is_late {
                 return None;
             }

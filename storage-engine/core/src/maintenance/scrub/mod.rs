@@ -13,8 +13,8 @@
 //! That *round* is repeated until it finds nothing, so every repair is read back. After a clean scrub, a start succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
-//! The space that a start searches moves on with the log, over sectors that no pass has read. So a short pass reads it again before the
-//! engine stops.
+//! The space that a start searches moves on with the log, over sectors that only a [`surface`] scan has read. So a short pass reads it
+//! again before the engine stops, and once more when all clients and peers are gone, if it has moved meanwhile.
 //!
 //! # Why it is safe
 //! It reads the locations in the map, and a block stays intact until its segment is reused. Location and checksum are taken together,
@@ -37,6 +37,7 @@ mod pass;
 mod stretch;
 mod structures;
 pub(crate) mod superblocks;
+mod surface;
 mod unused;
 pub(crate) mod verify;
 
@@ -61,6 +62,7 @@ use pass::{Batch, Found, Pass, READ_BYTES_MIN, Scope, ScrubStep};
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use structures::Structures;
 use superblocks::SuperblockScrub;
+use surface::SurfaceScan;
 use unused::UnusedScrub;
 
 /// The pace of a pass that was asked for where none is set, in bytes a second.
@@ -93,6 +95,22 @@ enum Fitness {
     NotRewritten,
 }
 
+/// What the space that a start searches depends on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LogPosition {
+    segments_begun: u64,
+    checkpoint: u64,
+}
+
+impl LogPosition {
+    const fn of(shared: &Shared) -> Self {
+        Self {
+            segments_begun: shared.log.segments_begun(),
+            checkpoint: shared.checkpointed.generation(),
+        }
+    }
+}
+
 /// The scrubbing of one disk.
 pub(crate) struct Scrub {
     settings: ScrubSettings,
@@ -102,6 +120,8 @@ pub(crate) struct Scrub {
     /// When the next pass begins by itself.
     due: Timestamp,
     last: Option<(ScrubReport, Timestamp)>,
+    /// Where the log was when the last round of a pass before a stop began.
+    before_stop: Option<LogPosition>,
     pub(crate) superblocks: SuperblockScrub,
 }
 
@@ -113,6 +133,7 @@ impl Scrub {
             serial: 0,
             due: now.after(FIRST_AFTER.min(settings.every)),
             last: None,
+            before_stop: None,
             superblocks: SuperblockScrub::new(None, now),
         }
     }
@@ -147,31 +168,67 @@ impl Scrub {
 
     /// Somebody asks for a pass, for another pace, or for the end of it.
     pub(crate) fn ask(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
-        match (request, &mut self.pass) {
-            (ScrubRequest::Begin { .. }, Some(pass)) if pass.scope == Scope::BeforeStop => {}
-            (ScrubRequest::Begin { bytes_per_s }, Some(pass)) if pass.is_requested => {
+        let (bytes_per_s, scans_surface): (Option<u64>, bool) = match request {
+            ScrubRequest::Begin { bytes_per_s } => (bytes_per_s, false),
+            ScrubRequest::BeginSurface { bytes_per_s } => (bytes_per_s, true),
+            ScrubRequest::Stop => return self.pass = None,
+            ScrubRequest::BeforeStop => {
+                self.superblocks.begin(shared);
+                return self.begin_before_stop(shared);
+            }
+        };
+        match &mut self.pass {
+            Some(pass) if pass.scope == Scope::BeforeStop => {}
+            Some(pass) if pass.is_requested && (pass.scans_surface || !scans_surface) => {
                 pass.bytes_per_s = bytes_per_s.unwrap_or(pass.bytes_per_s);
                 pass.next = shared.now;
                 // What this round has read is older than the request.
                 pass.repeats |= pass.rounds > 0;
             }
             // A periodic pass is replaced: it may have read a block days before the damage that the request is about.
-            (ScrubRequest::Begin { bytes_per_s }, _) => {
+            _ => {
                 let set = Some(self.settings.bytes_per_s).filter(|set| *set > 0);
-                self.begin(shared, groups, bytes_per_s.or(set).unwrap_or(ASKED_BYTES_PER_S));
-                self.pass.iter_mut().for_each(|pass| pass.is_requested = true);
-            }
-            (ScrubRequest::Stop, pass) => *pass = None,
-            (ScrubRequest::BeforeStop, pass) => {
-                let nowhere: ScrubPlace = ScrubPlace::in_volume(GroupId(0), Lba(0));
-                let short: &mut Pass = pass.insert(Pass::new(shared, nowhere, u64::MAX, Scope::BeforeStop));
-                (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(shared)));
-                self.superblocks.begin(shared);
+                let bytes_per_s: u64 = bytes_per_s.or(set).unwrap_or(ASKED_BYTES_PER_S);
+                self.begin(shared, groups, bytes_per_s, scans_surface).is_requested = true;
             }
         }
     }
 
-    fn begin(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, bytes_per_s: u64) {
+    fn begin_before_stop(&mut self, shared: &Shared) {
+        let nowhere: ScrubPlace = ScrubPlace::in_volume(GroupId(0), Lba(0));
+        let short: &mut Pass = self
+            .pass
+            .insert(Pass::new(shared, nowhere, u64::MAX, Scope::BeforeStop));
+        (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(shared)));
+        self.before_stop = Some(LogPosition::of(shared));
+    }
+
+    /// Nothing adds to the log any more. Returns whether the engine can stop: the pass before the stop is repeated until it has read what
+    /// a start searches now. Clients wait for the restart meanwhile, so a pass that has had its time gets more only if the log has moved.
+    pub(crate) fn wind_down(&mut self, shared: &Shared, is_first_call: bool) -> bool {
+        let Some(position) = self.before_stop else {
+            return true;
+        };
+        let is_reading: bool = self.pass.as_ref().is_some_and(|pass| pass.scope == Scope::BeforeStop);
+        if shared.checkpointed.is_writing() || (is_reading && !is_first_call) {
+            return false;
+        }
+        let has_moved: bool = position != LogPosition::of(shared);
+        if has_moved {
+            self.begin_before_stop(shared);
+        } else if is_reading {
+            tracing::info!("a disk stops before it has read all that its next start searches");
+        }
+        !has_moved
+    }
+
+    fn begin(
+        &mut self,
+        shared: &mut Shared,
+        groups: &BTreeMap<GroupId, Group>,
+        bytes_per_s: u64,
+        scans_surface: bool,
+    ) -> &mut Pass {
         let now = shared.now;
         let chosen = shared.random_below(groups.len() as u64);
         let (group, size) = usize::try_from(chosen)
@@ -182,15 +239,22 @@ impl Scrub {
         self.due = now.after(self.settings.every.max(EVERY_MIN));
         let mut pass: Pass = Pass::new(shared, origin, bytes_per_s, Scope::Disk);
         pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
-        self.pass = Some(pass);
+        pass.blocks_expected += u64::from(scans_surface) * SurfaceScan::blocks(shared);
+        pass.scans_surface = scans_surface;
         self.superblocks.damage = DamageCounts::default();
+        self.pass.insert(pass)
     }
 
     /// Begins what is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a page of their map.
     #[inline]
     pub(crate) fn step(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, stopped: usize) {
         if self.pass.is_none() && self.settings.bytes_per_s > 0 && shared.now >= self.due {
-            self.begin(shared, groups, self.settings.bytes_per_s);
+            self.begin(
+                shared,
+                groups,
+                self.settings.bytes_per_s,
+                shared.repairs.is_surface_owed,
+            );
         }
         if self.pass.as_ref().is_some_and(|pass| shared.now >= pass.next) {
             self.read_next(shared, groups, stopped as u64);
@@ -203,6 +267,11 @@ impl Scrub {
         let Some(pass) = self.pass.as_mut().filter(|pass| matches!(pass.step, ScrubStep::Ready)) else {
             return;
         };
+        // One segment is out of use at a time.
+        if pass.surface.is_some() && shared.is_rewriting() {
+            pass.next = now.after(POLL_AFTER);
+            return;
+        }
         pass.read_at = now;
         let since: Timestamp = if now.since(pass.next) > CATCH_UP_MAX {
             now
@@ -210,11 +279,18 @@ impl Scrub {
             pass.next
         };
         let structure: Option<ReadRange> = pass.structures.as_mut().and_then(|own| own.next(shared, groups));
-        if let Some(ReadRange { offset, length }) = structure.or_else(|| pass.unused.as_ref()?.next()) {
+        let surface = || pass.surface.as_ref()?.next(shared);
+        if let Some(ReadRange { offset, length }) = structure.or_else(|| pass.unused.as_ref()?.next()).or_else(surface)
+        {
             self.serial += 1;
             (pass.step, pass.next) = (ScrubStep::ReadingStructures, since.after(pass.time_for(length)));
             let (group, serial): (GroupId, u64) = (GroupId(0), self.serial);
             return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
+        }
+        if let Some(surface) = pass.surface.take() {
+            pass.has_left_bad_sector = surface.end(shared);
+            shared.repairs.is_surface_owed = false;
+            return self.begin_round(shared, true);
         }
         if let Some(unused) = pass.unused.take() {
             let has_found: bool = unused.has_found || pass.corrupt_in_round > 0;
@@ -223,6 +299,7 @@ impl Scrub {
                     self.end(shared, Fitness::NotRewritten, stopped);
                 }
                 true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
+                false if !pass.repeats && pass.has_left_bad_sector => self.end(shared, Fitness::NotRewritten, stopped),
                 false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
                 _ => self.begin_round(shared, has_found),
             };
@@ -236,6 +313,10 @@ impl Scrub {
             return;
         }
         let stretches = match pass.next_stretches(groups) {
+            Ok(stretches) if stretches.is_empty() && pass.scans_surface => {
+                (pass.surface, pass.next) = (Some(SurfaceScan::default()), now.after(POLL_AFTER));
+                return;
+            }
             Ok(stretches) if stretches.is_empty() && pass.scope == Scope::Disk => {
                 return self.begin_round(shared, true);
             }
@@ -272,6 +353,7 @@ impl Scrub {
         let Some(pass) = &mut self.pass else { return };
         if std::mem::take(&mut pass.repeats) || pass.rounds == 0 {
             self.superblocks.begin(shared);
+            shared.retry_unwritable();
         }
         (pass.rounds, pass.corrupt_in_round) = (pass.rounds + u32::from(counts), 0);
         // The checkpoint that the last round has asked for must be there first, or this one would find the same.
@@ -292,6 +374,7 @@ impl Scrub {
         };
         if pass.scope == Scope::BeforeStop {
             (pass.unused, pass.step) = (Some(UnusedScrub::from_end_of_log(shared)), ScrubStep::Ready);
+            self.before_stop = Some(LogPosition::of(shared));
         } else if matches!(pass.step, ScrubStep::Settling(_)) {
             (pass.structures, pass.step) = (Some(Structures::new(shared)), ScrubStep::Ready);
         } else if is_repaired && pass.scope == Scope::Disk {
@@ -316,10 +399,11 @@ impl Scrub {
         let is_unreadable: bool = matches!(fitness, Fitness::Unreadable | Fitness::NotRewritten);
         let unreadable: u64 = u64::from(is_unreadable && pass.corrupt_in_round == 0);
         let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
+        let unwritable: u64 = shared.repairs.unwritable_blocks();
         let superblocks: DamageCounts = self.superblocks.damage;
         report.damage.found += superblocks.found + unreadable + stopped;
         report.damage.repaired += superblocks.repaired + repaired;
-        report.damage.unrepairable += superblocks.unrepairable + unrepaired + unreadable + stopped;
+        report.damage.unrepairable += superblocks.unrepairable + unrepaired + unreadable + stopped + unwritable;
         let disk = shared.config.disk;
         tracing::info!(
             %disk, blocks = report.blocks, found = report.damage.found, repaired = report.damage.repaired,
@@ -327,8 +411,8 @@ impl Scrub {
         );
         self.last = Some((report, shared.now));
         let has_failed: Option<bool> = match fitness {
-            // The log may be written to such a sector next.
-            _ if shared.repairs.unwritable_since(pass.began) > 0 => Some(true),
+            // The drive has no spare sectors, so the next bad one may be under the log.
+            _ if unwritable > 0 => Some(true),
             Fitness::Fit => Some(false),
             Fitness::Unreadable => Some(true),
             Fitness::NotReplaced | Fitness::NotRewritten => None,
@@ -359,6 +443,7 @@ impl Scrub {
             pass.corrupt_in_round += u64::from(is_corrupt);
             pass.corrupt_structures = pass.corrupt_structures.max(pass.corrupt_in_round);
             pass.unused.iter_mut().for_each(|own| own.read(shared, result));
+            pass.blocks += pass.surface.as_mut().map_or(0, |own| own.read(shared, result));
             return;
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {

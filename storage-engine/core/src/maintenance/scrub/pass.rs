@@ -10,6 +10,7 @@ use cairn_api::units::Lba;
 use super::ending::Ending;
 use super::stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use super::structures::Structures;
+use super::surface::SurfaceScan;
 use super::unused::UnusedScrub;
 use crate::disk::Shared;
 use crate::event::{DamageCounts, ScrubReport};
@@ -49,7 +50,7 @@ pub(super) struct Batch {
 
 pub(super) enum ScrubStep {
     Ready,
-    /// Of the structures, or of the unused space.
+    /// Of the surface, the structures or the unused space.
     ReadingStructures,
     Reading(Batch),
     /// A block of the first stretch is being repaired.
@@ -76,7 +77,12 @@ pub(super) struct Pass {
     pub(super) scope: Scope,
     /// Somebody has asked for it. Later requests join it.
     pub(super) is_requested: bool,
+    /// It includes a surface scan.
+    pub(super) scans_surface: bool,
+    /// That has left a bad sector in a free segment.
+    pub(super) has_left_bad_sector: bool,
     /// While they are read.
+    pub(super) surface: Option<SurfaceScan>,
     pub(super) structures: Option<Structures>,
     pub(super) unused: Option<UnusedScrub>,
     /// The rounds that have begun, and whether a request has come during the last.
@@ -112,6 +118,9 @@ impl Pass {
             bytes_per_s,
             scope,
             is_requested: false,
+            scans_surface: false,
+            has_left_bad_sector: false,
+            surface: None,
             structures: None,
             unused: None,
             rounds: 0,
@@ -208,7 +217,7 @@ impl Pass {
             damage: DamageCounts {
                 found: now.found - before.found + self.corrupt_structures,
                 repaired: now.repaired - before.repaired,
-                unrepairable: self.lost_blocks + self.lost_in_log + shared.repairs.unwritable_since(self.began),
+                unrepairable: self.lost_blocks + self.lost_in_log,
             },
             took: shared.now.since(self.began),
         }

@@ -11,14 +11,12 @@ use bytes::Bytes;
 use cairn_api::units::BLOCK_SIZE;
 use cairn_format::superblock::{Superblock, second_copy_offset};
 
+use crate::disk::repair::{REWRITE_PAUSE, REWRITES_MAX};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DamageCounts, DiskFault, Effect, IoId, Report};
 use crate::time::Timestamp;
 
 const EVERY: Duration = Duration::from_secs(300);
-/// A copy is written so often, with this pause, before the drive is said not to keep it.
-const WRITES_MAX: u32 = 4;
-const PAUSE: Duration = Duration::from_secs(3);
 
 /// See the module. Of a disk with several regions, the first one's core does this.
 pub(crate) struct SuperblockScrub {
@@ -94,7 +92,7 @@ impl SuperblockScrub {
         }
         self.damage.found += u64::from(!was_rewritten);
         let is_foreign: bool = found.is_some_and(|other| other.disk != own.disk || other.generation > own.generation);
-        if self.writes >= WRITES_MAX || is_foreign || matches!(result, Err(DiskFault::Short { .. })) {
+        if self.writes >= REWRITES_MAX || is_foreign || matches!(result, Err(DiskFault::Short { .. })) {
             let why: &str = if was_rewritten {
                 "the drive does not keep it"
             } else {
@@ -106,7 +104,7 @@ impl SuperblockScrub {
             return self.go_on(shared);
         }
         if was_rewritten {
-            self.resumes = Some(shared.now.after(PAUSE));
+            self.resumes = Some(shared.now.after(REWRITE_PAUSE));
         } else {
             tracing::warn!(disk = %own.disk, offset, "a copy of the superblock is corrupt: rewriting it");
             self.rewrite(shared);

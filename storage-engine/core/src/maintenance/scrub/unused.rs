@@ -187,7 +187,7 @@ fn replace(shared: &mut Shared, offset: u64, fault: &DiskFault) {
 }
 
 /// Returns whether the segment is retired. The last free ones are promised to others.
-fn retire_if_free(shared: &mut Shared, segment: u32) -> bool {
+pub(super) fn retire_if_free(shared: &mut Shared, segment: u32) -> bool {
     if let Some(free) = shared.log.withdraw(segment, shared.ledger.reserve() + 1) {
         shared.segments.use_for(free, Role::Free, 0);
         shared.retire_segment(segment);

@@ -1,0 +1,81 @@
+//! Keeps the right bytes of blocks whose sectors do not take a repair. Garbage collection moves those bytes, and could otherwise never
+//! free their segments.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_api::ids::GroupId;
+
+use super::heal::{Heal, Owner};
+use crate::disk::{Shared, blocks_match};
+
+/// Blocks whose bytes are kept: 16 MiB. The others are fetched again when they are needed.
+const BLOCKS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Unwritable {
+    /// Copies, since the bytes may be part of a large buffer.
+    blocks: BTreeMap<u64, (Owner, Box<[u8]>)>,
+}
+
+impl Unwritable {
+    pub(super) fn count(&self) -> usize {
+        self.blocks.len()
+    }
+
+    pub(super) fn has(&self, block: u64) -> bool {
+        self.blocks.contains_key(&block)
+    }
+
+    pub(super) fn insert(&mut self, block: u64, owner: Owner, data: &[u8]) {
+        if self.blocks.len() >= BLOCKS_MAX {
+            self.blocks.pop_last();
+        }
+        self.blocks.insert(block, (owner, data.into()));
+    }
+
+    pub(super) fn remove(&mut self, block: u64) {
+        self.blocks.remove(&block);
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.blocks.retain(|_, (owner, _)| owner.group != group);
+    }
+
+    pub(super) fn forget_blocks(&mut self, blocks: &Range<u64>) {
+        self.blocks.retain(|block, _| !blocks.contains(block));
+    }
+}
+
+impl Shared {
+    /// Writes each of them once more, in case the fault has passed.
+    pub(super) fn rewrite_unwritable(&mut self) {
+        for (&block, (owner, kept)) in &self.repairs.unwritable.blocks {
+            self.repairs.healing.offer(Heal {
+                owner: Some(*owner),
+                block,
+                data: self
+                    .memory
+                    .filled(kept.len(), &mut |buffer| buffer.copy_from_slice(kept)),
+                failures: 0,
+            });
+        }
+    }
+
+    /// The bytes of a single block whose sector has not taken them so far, for garbage collection to move.
+    pub(crate) fn take_unwritable(&mut self, block: u64, crcs: &[u32]) -> Option<Bytes> {
+        if crcs.len() != 1 {
+            return None;
+        }
+        let is_repair = |heal: &Heal| heal.block == block && heal.owner.is_some();
+        let data: Bytes = match self.repairs.unwritable.blocks.remove(&block) {
+            Some((_, kept)) => self
+                .memory
+                .filled(kept.len(), &mut |buffer| buffer.copy_from_slice(&kept)),
+            None => self.repairs.healing.paused().find(|heal| is_repair(heal))?.data.clone(),
+        };
+        self.repairs.healing.cancel(is_repair);
+        blocks_match(&data, crcs).then_some(data)
+    }
+}

@@ -1,0 +1,160 @@
+//! Bad sectors outside live data, and sectors that keep no writes: they must not meet a start or new data, and must not be imagined.
+
+use std::time::Duration;
+
+use cairn_api::units::BLOCK_BYTES;
+use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
+use cairn_sim::cluster::Cluster;
+
+use crate::lost_blocks::{is_readable, on_small_disks, place, run_pass, scrub, sole_replica, write};
+
+const FAST: Option<u64> = Some(1 << 30);
+
+/// One bad sector near the end of each segment, where a short log does not get to.
+fn spoil_segment_ends(cluster: &mut Cluster) {
+    let geometry = cluster.nodes[0].config.geometry;
+    let ends = (0..geometry.segment_count).map(|segment| geometry.segment_end(segment) - 64 * BLOCK_BYTES);
+    ends.for_each(|offset| cluster.nodes[0].disk.spoil(offset));
+}
+
+/// Starts the node, whose first block must be readable.
+fn restart(cluster: &mut Cluster, spec: &GroupSpec) -> DeviceId {
+    cluster.start(0);
+    cluster.await_recovery();
+    assert_eq!(cluster.nodes[0].failure, None);
+    let device: DeviceId = cluster.open(0, spec);
+    assert!(is_readable(cluster, device, 0));
+    device
+}
+
+fn overwrite(cluster: &mut Cluster, device: DeviceId, blocks: u64) {
+    (0..blocks)
+        .step_by(256)
+        .for_each(|first| write(cluster, device, first..first + 256));
+}
+
+fn last_pass(cluster: &mut Cluster) -> ScrubReport {
+    match cluster.command(0, Command::ScrubStatus) {
+        Ok(CommandReply::Scrub(status)) if status.running.is_none() => status.last.unwrap().0,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_start_after_a_stop_meets_no_bad_sector_wherever_the_log_has_got_to() {
+    // Clients go on writing during the pass, and after it.
+    for late_writes in [0, 9] {
+        let (mut cluster, spec, mut device) = sole_replica();
+        spoil_segment_ends(&mut cluster);
+        for round in 0..12 {
+            (0..=round % 7).for_each(|_| write(&mut cluster, device, 8..208));
+            assert_eq!(run_pass(&mut cluster, 0, ScrubRequest::BeforeStop), None);
+            (0..late_writes).for_each(|_| write(&mut cluster, device, 8..208));
+            cluster.stop(0);
+            device = restart(&mut cluster, &spec);
+        }
+    }
+}
+
+#[test]
+fn a_start_after_a_surface_scan_meets_no_bad_sector_wherever_a_crash_leaves_the_log() {
+    let (mut cluster, spec, mut device) = sole_replica();
+    spoil_segment_ends(&mut cluster);
+    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    assert_eq!(report.unwrap().damage.unrepairable, 0);
+    for round in 0..30 {
+        (0..=round % 7).for_each(|_| write(&mut cluster, device, 8..208));
+        cluster.crash(0);
+        device = restart(&mut cluster, &spec);
+    }
+}
+
+#[test]
+fn a_periodic_pass_scans_the_surface_only_after_a_bad_sector() {
+    let (mut cluster, _, device) = on_small_disks(3, 1024);
+    write(&mut cluster, device, 0..8);
+    let geometry = cluster.nodes[0].config.geometry;
+    let unused: u64 = geometry.segment_offset(20) + 9 * BLOCK_BYTES;
+    cluster.nodes[0].disk.spoil(unused);
+    cluster.run(Duration::from_secs(70));
+    assert_eq!(last_pass(&mut cluster).blocks, 8);
+
+    let live: u64 = place(&cluster, 1);
+    cluster.nodes[0].config.limits.scrub.every = Duration::from_secs(100);
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.await_recovery();
+    cluster.nodes[0].disk.spoil(live);
+    let surface: u64 = u64::from(geometry.segment_count) * geometry.segment_blocks();
+    for blocks in [8, 8 + surface, 8] {
+        cluster.run(Duration::from_secs(100));
+        assert_eq!(last_pass(&mut cluster).blocks, blocks);
+    }
+    assert!(cluster.nodes[0].disk.read(unused, 4096).is_ok());
+}
+
+#[test]
+fn a_repair_that_does_not_read_back_for_some_seconds_does_not_fail_the_disk() {
+    let (mut cluster, _, device) = on_small_disks(3, 1024);
+    write(&mut cluster, device, 0..8);
+    let place: u64 = place(&cluster, 1);
+    cluster.nodes[0].disk.spoil(place);
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    let begin: ScrubRequest = ScrubRequest::Begin { bytes_per_s: FAST };
+    cluster.command(0, Command::Scrub(begin)).unwrap();
+    cluster.run(Duration::from_secs(7));
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(7));
+    let damage: DamageCounts = last_pass(&mut cluster).damage;
+    assert_eq!((damage.found, damage.repaired, damage.unrepairable), (1, 1, 0));
+    assert_eq!(cluster.nodes[0].is_startable, Some(true));
+}
+
+#[test]
+fn a_sector_that_keeps_no_repair_fails_each_scrub_until_it_does() {
+    let (mut cluster, _, device) = on_small_disks(3, 1024);
+    write(&mut cluster, device, 0..8);
+    let place: u64 = place(&cluster, 1);
+    cluster.nodes[0].disk.spoil(place);
+    for (is_out_of_spares, unrepairable) in [(true, 1), (true, 1), (false, 0)] {
+        cluster.nodes[0].disk.is_out_of_spares = is_out_of_spares;
+        assert_eq!(scrub(&mut cluster, 0).unrepairable, unrepairable);
+        assert_eq!(cluster.nodes[0].is_startable, Some(!is_out_of_spares));
+        // No pass reads the sector for the volume's sake any more.
+        write(&mut cluster, device, 1..2);
+    }
+}
+
+#[test]
+fn new_data_stays_off_sectors_that_keep_no_writes() {
+    const BLOCKS: u64 = 8192;
+    for ends_with_crash in [true, false] {
+        let (mut cluster, spec, device) = on_small_disks(1, BLOCKS);
+        overwrite(&mut cluster, device, BLOCKS);
+        let places: [u64; 3] = [100, 1100, 2100].map(|lba| place(&cluster, lba));
+        places.iter().for_each(|place| cluster.nodes[0].disk.spoil(*place));
+        cluster.nodes[0].disk.is_out_of_spares = true;
+        assert_eq!(scrub(&mut cluster, 0).unrepairable, 3);
+        // The log goes round the disk three times.
+        for _ in 0..9 {
+            overwrite(&mut cluster, device, BLOCKS);
+            assert!((0..BLOCKS).all(|lba| !places.contains(&place(&cluster, lba))));
+        }
+        assert_eq!(scrub(&mut cluster, 0).unrepairable, 3);
+        assert_eq!(
+            (cluster.space_of(0).dead, cluster.nodes[0].is_startable),
+            (3, Some(false))
+        );
+        if ends_with_crash {
+            cluster.crash(0);
+            restart(&mut cluster, &spec);
+        } else {
+            cluster.nodes[0].disk.is_out_of_spares = false;
+            assert_eq!(scrub(&mut cluster, 0).unrepairable, 0);
+            assert_eq!(
+                (cluster.space_of(0).dead, cluster.nodes[0].is_startable),
+                (0, Some(true))
+            );
+        }
+    }
+}
