@@ -62,6 +62,8 @@ pub(crate) struct Loaded {
     pub(crate) sweep: Sweep,
     /// What it says of each segment, if that can be relied on.
     pub(crate) uses: Vec<Option<SegmentUse>>,
+    /// How many segments the disk had then, if it has block counts. The disk may have grown since.
+    pub(crate) segment_count: usize,
     /// The chunks of the table, last first.
     pub(crate) chunks: Vec<ChunkPlace>,
     /// The replicas. Of the leaves of their maps as many are in memory as may be, in the order in which they were read.
@@ -87,6 +89,7 @@ impl Loaded {
             table: Table::default(),
             sweep: Sweep::default(),
             uses: Vec::new(),
+            segment_count: 0,
             chunks: Vec::new(),
             groups: BTreeMap::new(),
             pager: Pager::new(map_bytes_max),
@@ -482,6 +485,7 @@ impl Loading {
         let is_usable = |counts: &Counts| counts.live_blocks.len() <= self.geometry.segment_count as usize;
         let mut counts: Option<Counts> = loaded.table.counts.take().filter(is_usable);
         loaded.lacks_counts = !is_small && counts.is_none();
+        loaded.segment_count = counts.as_ref().map_or(0, |counts| counts.live_blocks.len());
         if let Some(counts) = counts.as_mut().filter(|_| has_both_anchors) {
             loaded.uses = std::mem::take(&mut counts.uses);
             if !is_small {

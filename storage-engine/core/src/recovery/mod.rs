@@ -49,6 +49,8 @@ struct Reading {
     origin: Option<LogOrigin>,
     /// What it says of the segments whose headers are not read.
     uses: Vec<Option<SegmentUse>>,
+    /// [`Loaded::segment_count`].
+    segment_count: usize,
     replay: Replay,
     /// Leaves that the replay waits for.
     leaves: BTreeMap<IoId, PageRead>,
@@ -177,6 +179,7 @@ impl Recovering {
         let log = log_from(config, seeded, tail);
         let mut shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
         (shared.checkpointed, shared.repairs.lost) = (checkpointed, reading.lost_blocks);
+        shared.recall_quarantine(reading.segment_count);
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,
@@ -238,6 +241,7 @@ impl Reading {
             lost_blocks: LostList::from_table(&loaded.table.lost),
             origin,
             uses,
+            segment_count: loaded.segment_count,
             replay,
             leaves: BTreeMap::new(),
             waiting: VecDeque::new(),

@@ -128,33 +128,27 @@ fn a_sector_that_keeps_no_repair_fails_each_scrub_until_it_does() {
 #[test]
 fn new_data_stays_off_sectors_that_keep_no_writes() {
     const BLOCKS: u64 = 8192;
-    for ends_with_crash in [true, false] {
-        let (mut cluster, spec, device) = on_small_disks(1, BLOCKS);
-        overwrite(&mut cluster, device, BLOCKS);
-        let places: [u64; 3] = [100, 1100, 2100].map(|lba| place(&cluster, lba));
-        places.iter().for_each(|place| cluster.nodes[0].disk.spoil(*place));
-        cluster.nodes[0].disk.is_out_of_spares = true;
-        assert_eq!(scrub(&mut cluster, 0).unrepairable, 3);
-        // The log goes round the disk three times.
-        for _ in 0..9 {
+    let (mut cluster, spec, mut device) = on_small_disks(1, BLOCKS);
+    overwrite(&mut cluster, device, BLOCKS);
+    let places: [u64; 3] = [100, 1100, 2100].map(|lba| place(&cluster, lba));
+    places.iter().for_each(|place| cluster.nodes[0].disk.spoil(*place));
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    assert_eq!(scrub(&mut cluster, 0).unrepairable, 3);
+    let verdict = |cluster: &mut Cluster| {
+        let unrepairable: u64 = scrub(cluster, 0).unrepairable;
+        (unrepairable, cluster.space_of(0).dead, cluster.nodes[0].is_startable)
+    };
+    for _ in 0..2 {
+        // The log goes round the disk twice.
+        for _ in 0..6 {
             overwrite(&mut cluster, device, BLOCKS);
             assert!((0..BLOCKS).all(|lba| !places.contains(&place(&cluster, lba))));
         }
-        assert_eq!(scrub(&mut cluster, 0).unrepairable, 3);
-        assert_eq!(
-            (cluster.space_of(0).dead, cluster.nodes[0].is_startable),
-            (3, Some(false))
-        );
-        if ends_with_crash {
-            cluster.crash(0);
-            restart(&mut cluster, &spec);
-        } else {
-            cluster.nodes[0].disk.is_out_of_spares = false;
-            assert_eq!(scrub(&mut cluster, 0).unrepairable, 0);
-            assert_eq!(
-                (cluster.space_of(0).dead, cluster.nodes[0].is_startable),
-                (0, Some(true))
-            );
-        }
+        assert_eq!(verdict(&mut cluster), (3, 3, Some(false)));
+        cluster.crash(0);
+        device = restart(&mut cluster, &spec);
     }
+    assert_eq!(verdict(&mut cluster), (3, 3, Some(false)));
+    cluster.nodes[0].disk.is_out_of_spares = false;
+    assert_eq!(verdict(&mut cluster), (0, 0, Some(true)));
 }

@@ -8,6 +8,9 @@
 //! It leaves the quarantine as a segment without live blocks, which only a checkpoint frees: the log never enters a segment that the last
 //! checkpoint does not list as free.
 //!
+//! No format knows the quarantine. But its segments have neither a header nor a live block, and are not free. So a start suspects such
+//! segments, and they are tested again.
+//!
 //! The ledger does not count on quarantined segments being away. So a segment is quarantined only if the next checkpoint and garbage
 //! collection can do without it. If writes stall nevertheless, all are released, and none is quarantined for an hour: new data
 //! on a bad sector can be repaired from another replica, and a stalled disk could not even be evacuated.
@@ -68,6 +71,16 @@ impl Shared {
         self.repairs.clearing.suspects.contains(&segment)
     }
 
+    /// At a start: has the segments tested again that were quarantined, of the first `segment_count`.
+    pub(crate) fn recall_quarantine(&mut self, segment_count: usize) {
+        for segment in self.segments.without_life() {
+            if (segment as usize) < segment_count && !self.segments.has_header(segment) {
+                self.repairs.clearing.suspects.insert(segment);
+                self.checkpointed.request();
+            }
+        }
+    }
+
     /// Whether write-backs or the clearing of a dead segment have yet to end.
     pub(crate) fn is_rewriting(&self) -> bool {
         self.repairs.write_backs() > 0 || self.segments.dead().any(|segment| self.is_suspect(segment))
@@ -119,6 +132,7 @@ impl Shared {
                 self.segments.quarantine(segment);
                 self.checkpointed.request();
                 self.repairs.healing.pause(heal, self.now);
+                self.clear_block(self.segments.blocks_of(segment).start);
             }
             Role::Dead(_) => {
                 tracing::error!(disk = %self.config.disk, segment, "a segment with a bad sector is reused: the disk cannot do without it");

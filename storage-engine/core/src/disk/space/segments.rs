@@ -44,7 +44,7 @@ struct Segment {
     role: Role,
     epoch: u64,
     live_blocks: u32,
-    /// The log's sequence when it was filled: how old it is.
+    /// The log's sequence when it was filled: how old it is. 0 if it has no header.
     filled: u64,
 }
 
@@ -233,6 +233,7 @@ impl Segments {
     /// A dead segment is not going to be freed.
     pub(crate) fn quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Quarantined);
+        self.change(segment, |known| known.filled = 0);
         self.dead.remove(&segment);
         self.quarantined.insert(segment);
     }
@@ -241,6 +242,10 @@ impl Segments {
     pub(crate) fn end_quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Data);
         self.quarantined.remove(&segment);
+    }
+
+    pub(crate) fn has_header(&self, segment: u32) -> bool {
+        self.segments[segment as usize].filled != 0
     }
 
     pub(crate) fn quarantined(&self) -> Vec<u32> {
