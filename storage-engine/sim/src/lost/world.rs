@@ -321,8 +321,10 @@ impl World {
     }
 
     pub(super) fn scrub(&mut self, node: usize) -> ScrubReport {
-        let begin: ScrubRequest = ScrubRequest::Begin {
-            bytes_per_s: Some(1 << 30),
+        let bytes_per_s: Option<u64> = Some(1 << 30);
+        let begin: ScrubRequest = match self.rng.below(4) {
+            0 => ScrubRequest::BeginSurface { bytes_per_s },
+            _ => ScrubRequest::Begin { bytes_per_s },
         };
         assert_eq!(
             self.cluster.command(node, Command::Scrub(begin)),

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
-use cairn_sim::cluster::Cluster;
+use cairn_history::rng::Rng;
+use cairn_sim::cluster::{Cluster, read_bytes};
 
 use crate::lost_blocks::{is_readable, on_small_disks, place, run_pass, scrub, sole_replica, write};
 
@@ -151,4 +154,51 @@ fn new_data_stays_off_sectors_that_keep_no_writes() {
     assert_eq!(verdict(&mut cluster), (3, 3, Some(false)));
     cluster.nodes[0].disk.is_out_of_spares = false;
     assert_eq!(verdict(&mut cluster), (0, 0, Some(true)));
+}
+
+/// The sectors can be read whenever the disk starts, so that only the engine's own mistakes can stop it.
+#[test]
+fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
+    const PIECE_BYTES: u32 = 96 << 12;
+    let mut crashes_in_quarantine: u32 = 0;
+    for seed in 0..3 {
+        let mut rng: Rng = Rng::new(seed);
+        let mut fills: Vec<u8> = vec![0; rng.between(20, 140) as usize];
+        let (mut cluster, spec, mut device) = on_small_disks(3, fills.len() as u64 * 96);
+        let geometry = cluster.nodes[0].config.geometry;
+        let blocks: u64 = geometry.segment_offset(0) / BLOCK_BYTES + rng.below(512);
+        let bad: Vec<u64> =
+            Vec::from_iter((0..rng.between(1, 40)).map(|_| (blocks + rng.below(45 * 512)) * BLOCK_BYTES));
+        for step in 0..400 {
+            if step % 50 == 0 {
+                crashes_in_quarantine += u32::from(cluster.space_of(0).dead > 0);
+                cluster.crash(0);
+                cluster.nodes[0].disk.clear_unreadable();
+                device = restart(&mut cluster, &spec);
+                bad.iter().for_each(|offset| cluster.nodes[0].disk.spoil(*offset));
+                cluster.nodes[0].disk.is_out_of_spares = rng.below(4) > 0;
+                let begin: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
+                cluster.command(0, Command::Scrub(begin)).unwrap();
+            }
+            let piece: u64 = rng.below(fills.len() as u64);
+            fills[piece as usize] = rng.between(1, 255) as u8;
+            let data: Bytes = vec![fills[piece as usize]; PIECE_BYTES as usize].into();
+            let offset: u64 = piece * u64::from(PIECE_BYTES);
+            let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(60));
+            assert_eq!(reply, Some(Ok(BlockReply::Done)), "seed {seed}");
+            let pause_ms_max: u64 = [2, 200, 3000][rng.below(3) as usize];
+            cluster.run(Duration::from_millis(rng.below(pause_ms_max)));
+        }
+        cluster.nodes[0].disk.clear_unreadable();
+        cluster.quiesce(&spec);
+        if cluster.leader(spec.group) != Some(0) {
+            cluster.transfer_leader(&spec, 0).unwrap();
+        }
+        for (offset, fill) in (0..).step_by(PIECE_BYTES as usize).zip(fills) {
+            let length: u32 = PIECE_BYTES;
+            let data: Bytes = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+            assert!(data == vec![fill; length as usize], "seed {seed}, offset {offset}");
+        }
+    }
+    assert!(crashes_in_quarantine > 3, "{crashes_in_quarantine}");
 }
