@@ -68,7 +68,13 @@ fn refuse_losses<'a>(disks: impl Iterator<Item = &'a ScrubView>) -> Result<(), C
         }
         let names: String = Vec::from_iter(view.lost_volumes.iter().map(|name| format!("'{name}'"))).join(", ");
         let whose: String = match view.lost_volumes.len() {
-            0 => String::new(),
+            0 => {
+                let damage: ByteSize = ByteSize(blocks * BLOCK_BYTES);
+                return Some(format!(
+                    "disk {}:{} has {damage} that could not be repaired",
+                    view.node, view.path
+                ));
+            }
             1 => format!(", of volume {names}"),
             _ => format!(", of volumes {names}"),
         };

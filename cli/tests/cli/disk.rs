@@ -265,7 +265,10 @@ fn scrub_shows_every_disk_and_sees_one_through() {
     assert_eq!(begun["disks"][0]["running"]["bytes"], 0);
     assert_eq!(begun["disks"][0]["expected_bytes"], 2 << 20);
     let ran: Ran = run(&format!("disk scrub disk-1 --wait --engine {}", fake.address));
-    assert!(ran.code == 1 && ran.stderr.contains("has lost 4 KiB"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.stderr.contains("has 4 KiB that could not be repaired"),
+        "{ran:?}"
+    );
     let seen: String = ran.stdout;
     let row = seen.lines().nth(1).unwrap();
     assert!(row.contains("2 MiB") && row.ends_with("2         1     1"), "{seen}");

@@ -79,8 +79,6 @@ struct Running {
     /// Groups whose creation waits for a frame.
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
-    /// See [`Core::wind_down`].
-    is_winding_down: bool,
     scrub: Scrub,
     verifier: Verifier,
     lost_review: LostReview,
@@ -297,12 +295,12 @@ impl Core {
     }
 
     /// All connections to clients and peers are closed, and the core starts no more writes for volumes. It is asked after each turn from
-    /// then on, and returns whether it can stop. An earlier stop is safe, but the next start might meet a bad sector.
+    /// then on, and returns whether it can stop, which it does after some seconds at the latest.
+    /// An earlier stop is safe, but the next start might meet a bad sector.
     pub fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
         let mut is_done: bool = true;
         self.run(now, effects, |running| {
-            let is_first_call: bool = !std::mem::replace(&mut running.is_winding_down, true);
-            is_done = running.scrub.wind_down(&running.shared, is_first_call);
+            is_done = running.scrub.wind_down(&running.shared);
             if !is_done {
                 running.settle();
             }
@@ -398,7 +396,6 @@ impl Running {
             durable_commands: BTreeMap::new(),
             created: BTreeMap::new(),
             hand_over: None,
-            is_winding_down: false,
             scrub: Scrub::new(config.limits.scrub, now),
             verifier: Verifier::default(),
             lost_review: LostReview::default(),
@@ -621,6 +618,8 @@ impl Running {
             self.tick_lost();
             self.tick_links();
             self.shared.tick_repairs();
+            self.shared
+                .tick_quarantine(|| self.groups.values().all(|group| group.membership().voters.len() > 1));
             self.scrub.superblocks.tick(&mut self.shared);
             let groups = &self.groups;
             self.shared
@@ -822,7 +821,7 @@ impl Running {
 
     /// Drives every group that changed.
     fn drive(&mut self) {
-        let is_serving: bool = self.opening.is_none() && !self.is_winding_down;
+        let is_serving: bool = self.opening.is_none() && !self.scrub.is_winding_down();
         if is_serving {
             self.retry();
             while let Some(number) = self.shared.throttle.take_due(self.shared.now) {

@@ -38,7 +38,7 @@ use crate::{certificate, limits};
 /// How long leaderships may take to move away before the engine stops all the same.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the disks' threads may take to end.
-const STOP_PATIENCE: Duration = Duration::from_secs(4);
+const STOP_PATIENCE: Duration = Duration::from_secs(6);
 /// How long the catalogue may take to reach the media.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 

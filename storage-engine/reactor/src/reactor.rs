@@ -41,8 +41,6 @@ use crate::watchdog::{SLEEP_MAX, Watchdog};
 
 /// How long a thread that was asked to stop goes on to answer what clients have in flight.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
-/// How long it then goes on for the core alone.
-const WIND_DOWN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What a loop is made of.
 pub(crate) struct Parts {
@@ -146,13 +144,9 @@ impl<'a, M: Machine> Turner<'a, M> {
 
     /// Turns until the core has prepared its disk for the next start, which it can finish only now that nothing is written any more.
     fn wind_down(&mut self) -> Result<(), Failure> {
-        let stop_at: Timestamp = *self.stop_at.insert(self.context.now.after(WIND_DOWN_TIME_MAX));
+        self.stop_at = None;
         self.close_connections();
         while self.failure.is_none() && !self.machine.wind_down(self.context.now, &mut self.effects) {
-            if self.context.now >= stop_at {
-                tracing::info!("a disk stops before it has read all that its next start searches");
-                break;
-            }
             self.carry_out();
             self.disk.flush(&mut self.context);
             self.turn()?;

@@ -179,7 +179,7 @@ impl Recovering {
         let log = log_from(config, seeded, tail);
         let mut shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
         (shared.checkpointed, shared.repairs.lost) = (checkpointed, reading.lost_blocks);
-        shared.recall_quarantine(reading.segment_count);
+        shared.recall_suspects(reading.segment_count);
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,

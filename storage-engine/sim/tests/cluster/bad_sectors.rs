@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
 use cairn_history::rng::Rng;
@@ -70,6 +70,61 @@ fn a_start_after_a_surface_scan_meets_no_bad_sector_wherever_a_crash_leaves_the_
         cluster.crash(0);
         device = restart(&mut cluster, &spec);
     }
+}
+
+#[test]
+fn bad_sectors_under_garbage_are_remembered_until_their_segments_are_free() {
+    const BLOCKS: u64 = 8192;
+    let (mut cluster, spec, mut device) = on_small_disks(1, BLOCKS);
+    overwrite(&mut cluster, device, BLOCKS);
+    for lba in (400..BLOCKS).step_by(256) {
+        let garbage: u64 = place(&cluster, lba);
+        write(&mut cluster, device, lba..lba + 1);
+        cluster.nodes[0].disk.spoil(garbage);
+    }
+    let report: Option<ScrubReport> = run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    let damage: DamageCounts = report.unwrap().damage;
+    assert!(damage.repaired >= 16 && damage.unrepairable == 0, "{damage:?}");
+    for first in (0..BLOCKS).step_by(512).cycle().take(64) {
+        cluster.crash(0);
+        device = restart(&mut cluster, &spec);
+        write(&mut cluster, device, first..first + 256);
+        write(&mut cluster, device, first + 256..first + 512);
+    }
+}
+
+#[test]
+fn writes_to_a_sole_replica_fail_rather_than_go_to_quarantined_segments() {
+    const BLOCKS: u64 = 15_104;
+    let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
+    let geometry = cluster.nodes[0].config.geometry;
+    // The other segments cannot hold the volume.
+    for segment in 10..30 {
+        cluster.nodes[0]
+            .disk
+            .spoil(geometry.segment_end(segment) - 300 * BLOCK_BYTES);
+    }
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
+    assert_eq!(cluster.space_of(0).dead, 20);
+    let mut rng: Rng = Rng::new(1);
+    let mut write_somewhere = |cluster: &mut Cluster| {
+        let (offset, data): (u64, Bytes) = (rng.below(BLOCKS - 64) * BLOCK_BYTES, vec![6; 64 << 12].into());
+        cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100))
+    };
+    let refusal = (0..2000)
+        .map(|_| write_somewhere(&mut cluster))
+        .find(|reply| *reply != Some(Ok(BlockReply::Done)));
+    assert_eq!(
+        refusal,
+        Some(Some(Err(BlockError::NoSpace))),
+        "{}",
+        cluster.describe_space()
+    );
+    assert_eq!(cluster.space_of(0).dead, 20);
+    cluster.nodes[0].disk.is_out_of_spares = false;
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(write_somewhere(&mut cluster), Some(Ok(BlockReply::Done)));
 }
 
 #[test]

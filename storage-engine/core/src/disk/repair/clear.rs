@@ -8,12 +8,14 @@
 //! It leaves the quarantine as a segment without live blocks, which only a checkpoint frees: the log never enters a segment that the last
 //! checkpoint does not list as free.
 //!
-//! No format knows the quarantine. But its segments have neither a header nor a live block, and are not free. So a start suspects such
-//! segments, and they are tested again.
-//!
 //! The ledger does not count on quarantined segments being away. So a segment is quarantined only if the next checkpoint and garbage
-//! collection can do without it. If writes stall nevertheless, all are released, and none is quarantined for an hour: new data
-//! on a bad sector can be repaired from another replica, and a stalled disk could not even be evacuated.
+//! collection can do without it, and collection then leaves other suspects alone while its reserve is in use. If writes stall, and all
+//! groups have other replicas to repair new data from, the quarantine is lifted for an hour. Otherwise writes fail for lack of space.
+//!
+//! # Restarts
+//! A start does not need the header of a segment that the log is not in. So a segment that is not free, and has no header, has either
+//! lost it to a fault, or was marked as a suspect by [`Shared::mark_suspects`] or by the zeros before its quarantine. A start suspects
+//! all of them. Checkpoints that spare a start the headers store which are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,8 +32,8 @@ use crate::time::Timestamp;
 /// Of one write: 1 MiB.
 const PIECE_BLOCKS: usize = 256;
 const PIECE_BYTES: usize = PIECE_BLOCKS * BLOCK_SIZE as usize;
-/// The quarantine ends when free segments have been short for so long, and the log has not begun another.
-const STALL_MAX: Duration = Duration::from_secs(15);
+/// Writes have stalled when free segments have been short for so long, and the log has not filled another.
+const STALL_MAX: Duration = Duration::from_secs(10);
 const SUSPENSION: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
@@ -71,12 +73,31 @@ impl Shared {
         self.repairs.clearing.suspects.contains(&segment)
     }
 
-    /// At a start: has the segments tested again that were quarantined, of the first `segment_count`.
-    pub(crate) fn recall_quarantine(&mut self, segment_count: usize) {
-        for segment in self.segments.without_life() {
-            if (segment as usize) < segment_count && !self.segments.has_header(segment) {
+    /// Whether garbage collection would spend its last free segments on this one, and probably get nothing back.
+    pub(crate) fn is_poor_victim(&self, segment: u32) -> bool {
+        self.is_suspect(segment)
+            && self.segments.has_quarantined()
+            && self.log.free_segments_count() < self.ledger.reserve()
+    }
+
+    /// Overwrites the headers of the suspects that are in use and not in the log, so that a start still knows them.
+    pub(crate) fn mark_suspects(&mut self) {
+        for segment in self.repairs.clearing.suspects.clone() {
+            if self.segments.role(segment).is_filled() && self.segments.has_header(segment) {
+                self.clear_header(segment);
+            }
+        }
+    }
+
+    /// At a start. The last checkpoint has known `segment_count` segments: the others have no header because the disk has grown.
+    pub(crate) fn recall_suspects(&mut self, segment_count: usize) {
+        let is_marked = |segment: &u32| !self.segments.has_header(*segment);
+        for segment in Vec::from_iter(self.segments.of_role(Role::is_filled).filter(is_marked)) {
+            let is_empty: bool = self.segments.role(segment) == Role::Data && self.segments.live_in(segment) == 0;
+            if !is_empty || (segment as usize) < segment_count {
                 self.repairs.clearing.suspects.insert(segment);
-                self.checkpointed.request();
+                // That frees it, so that it is tested before the first scrub.
+                self.wants_checkpoint |= is_empty;
             }
         }
     }
@@ -90,11 +111,12 @@ impl Shared {
         self.memory.filled(bytes, &mut |buffer| buffer.fill(0))
     }
 
-    /// Plans to write zeros to an unreadable block that holds nothing. Its segment is not reused meanwhile.
-    pub(crate) fn clear_block(&mut self, block: u64) {
-        let zeros: Bytes = self.zeros(BLOCK_SIZE as usize);
+    /// Plans to write zeros to the header of a segment that the log is not in. It is not reused meanwhile.
+    pub(crate) fn clear_header(&mut self, segment: u32) {
+        let (block, zeros): (u64, Bytes) = (self.segments.blocks_of(segment).start, self.zeros(BLOCK_SIZE as usize));
         self.repairs.healing.offer(zeros_at(block, zeros));
-        self.repairs.is_surface_owed = true;
+        self.segments.forget_header(segment);
+        self.checkpointed.request();
     }
 
     /// Whether a dead segment that nothing else uses has no known bad sector. If it has, it is overwritten, and is in use meanwhile.
@@ -132,7 +154,6 @@ impl Shared {
                 self.segments.quarantine(segment);
                 self.checkpointed.request();
                 self.repairs.healing.pause(heal, self.now);
-                self.clear_block(self.segments.blocks_of(segment).start);
             }
             Role::Dead(_) => {
                 tracing::error!(disk = %self.config.disk, segment, "a segment with a bad sector is reused: the disk cannot do without it");
@@ -159,26 +180,30 @@ impl Shared {
         }
     }
 
-    /// Ends the quarantine if writes have stalled.
-    pub(super) fn tick_quarantine(&mut self) {
-        let (quarantined, begun): (Vec<u32>, u64) = (self.segments.quarantined(), self.log.segments_begun());
-        let is_short: bool = self.is_pressed() && !quarantined.is_empty();
+    /// Lifts the quarantine if writes have stalled and `is_replicated`. If not, it only checks that the fault has not passed.
+    pub(crate) fn tick_quarantine(&mut self, is_replicated: impl FnOnce() -> bool) {
+        let (is_short, begun): (bool, u64) = (
+            self.segments.has_quarantined() && self.is_pressed(),
+            self.log.segments_begun(),
+        );
         let clearing: &mut Clearing = &mut self.repairs.clearing;
-        let ongoing: Option<(Timestamp, u64)> = clearing.stalled.filter(|(_, then)| *then == begun);
+        // Records without payload may begin one.
+        let ongoing: Option<(Timestamp, u64)> = clearing.stalled.filter(|(_, then)| begun <= then + 1);
         clearing.stalled = is_short.then(|| ongoing.unwrap_or((self.now, begun)));
-        if clearing
-            .stalled
-            .is_none_or(|(since, _)| self.now.since(since) < STALL_MAX)
-        {
+        let has_stalled = |(since, _): &mut (Timestamp, u64)| self.now.since(*since) >= STALL_MAX;
+        if clearing.stalled.take_if(has_stalled).is_none() {
             return;
         }
+        if !is_replicated() {
+            return self.rewrite_quarantined();
+        }
         tracing::error!(disk = %self.config.disk, "writes have stalled, so segments with bad sectors are reused: replace the disk");
-        (clearing.stalled, clearing.suspended_until) = (None, self.now.after(SUSPENSION));
+        clearing.suspended_until = self.now.after(SUSPENSION);
         clearing.failed.clear();
         self.repairs
             .healing
             .cancel(|heal| heal.owner.is_none() && heal.failures > 0);
-        for segment in quarantined {
+        for segment in self.segments.quarantined() {
             self.segments.end_quarantine(segment);
         }
     }

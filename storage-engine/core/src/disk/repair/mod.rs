@@ -244,7 +244,6 @@ impl Shared {
         let now = self.now;
         self.repairs.known.tick(now);
         self.repairs.healing.tick(now);
-        self.tick_quarantine();
     }
 
     /// Tries all [`Repairs::unwritable_blocks`] again, so that the count is current once the write-backs have ended.

@@ -39,6 +39,13 @@ pub(crate) enum Role {
     Quarantined,
 }
 
+impl Role {
+    /// Whether it is in use, and not by the log.
+    pub(crate) const fn is_filled(self) -> bool {
+        matches!(self, Self::Data | Self::Cold | Self::Index)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     role: Role,
@@ -233,7 +240,7 @@ impl Segments {
     /// A dead segment is not going to be freed.
     pub(crate) fn quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Quarantined);
-        self.change(segment, |known| known.filled = 0);
+        self.forget_header(segment);
         self.dead.remove(&segment);
         self.quarantined.insert(segment);
     }
@@ -244,8 +251,17 @@ impl Segments {
         self.quarantined.remove(&segment);
     }
 
+    /// Its header is overwritten.
+    pub(crate) fn forget_header(&mut self, segment: u32) {
+        self.change(segment, |known| known.filled = 0);
+    }
+
     pub(crate) fn has_header(&self, segment: u32) -> bool {
         self.segments[segment as usize].filled != 0
+    }
+
+    pub(crate) fn has_quarantined(&self) -> bool {
+        !self.quarantined.is_empty()
     }
 
     pub(crate) fn quarantined(&self) -> Vec<u32> {

@@ -288,7 +288,7 @@ impl Collector {
         let best = |live_max: u64, is_excluded: &dyn Fn(u32) -> bool| {
             let live_max: u64 = live_max.min(blocks - blocks / gain_part);
             segments.best_victim(live_max, shared.log.next_sequence(), |segment| {
-                self.head.segment() == Some(segment) || is_excluded(segment)
+                self.head.segment() == Some(segment) || is_excluded(segment) || shared.is_poor_victim(segment)
             })
         };
         let available: usize = shared.log.free_segments_count() + dying;

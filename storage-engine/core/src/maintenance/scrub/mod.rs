@@ -83,6 +83,10 @@ const WRITE_BACKS_WAITING_MAX: usize = 1024;
 /// What is still damaged after so many rounds counts as unrepairable: the drive does not remap it.
 const ROUNDS_MAX: u32 = 8;
 
+/// How long the pass before a stop may go on once all connections are closed, and the same on a drive that has shown a bad sector.
+const WIND_DOWN: Duration = Duration::from_secs(1);
+const WIND_DOWN_WITH_BAD_SECTORS: Duration = Duration::from_secs(5);
+
 /// How far a pass has made the disk fit for a start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fitness {
@@ -122,6 +126,7 @@ pub(crate) struct Scrub {
     last: Option<(ScrubReport, Timestamp)>,
     /// Where the log was when the last round of a pass before a stop began.
     before_stop: Option<LogPosition>,
+    winding_down_since: Option<Timestamp>,
     pub(crate) superblocks: SuperblockScrub,
 }
 
@@ -134,6 +139,7 @@ impl Scrub {
             due: now.after(FIRST_AFTER.min(settings.every)),
             last: None,
             before_stop: None,
+            winding_down_since: None,
             superblocks: SuperblockScrub::new(None, now),
         }
     }
@@ -204,22 +210,34 @@ impl Scrub {
     }
 
     /// Nothing adds to the log any more. Returns whether the engine can stop: the pass before the stop is repeated until it has read what
-    /// a start searches now. Clients wait for the restart meanwhile, so a pass that has had its time gets more only if the log has moved.
-    pub(crate) fn wind_down(&mut self, shared: &Shared, is_first_call: bool) -> bool {
+    /// a start searches now, or its time is up. Clients wait for the restart meanwhile.
+    pub(crate) fn wind_down(&mut self, shared: &Shared) -> bool {
+        let is_first_call: bool = self.winding_down_since.is_none();
+        let waited: Duration = shared.now.since(*self.winding_down_since.get_or_insert(shared.now));
         let Some(position) = self.before_stop else {
             return true;
         };
         let is_reading: bool = self.pass.as_ref().is_some_and(|pass| pass.scope == Scope::BeforeStop);
-        if shared.checkpointed.is_writing() || (is_reading && !is_first_call) {
-            return false;
+        let (has_moved, is_moving): (bool, bool) =
+            (position != LogPosition::of(shared), shared.checkpointed.is_writing());
+        if !is_reading && !has_moved && !is_moving {
+            return true;
         }
-        let has_moved: bool = position != LogPosition::of(shared);
-        if has_moved {
-            self.begin_before_stop(shared);
-        } else if is_reading {
+        let is_late: bool = match shared.repairs.is_surface_owed {
+            true => waited > WIND_DOWN_WITH_BAD_SECTORS,
+            // It has had its time, unless the log has moved.
+            false => waited > WIND_DOWN || (is_first_call && !has_moved && !is_moving),
+        };
+        if is_late {
             tracing::info!("a disk stops before it has read all that its next start searches");
+        } else if has_moved && !is_moving && (is_first_call || !is_reading) {
+            self.begin_before_stop(shared);
         }
-        !has_moved
+        is_late
+    }
+
+    pub(crate) const fn is_winding_down(&self) -> bool {
+        self.winding_down_since.is_some()
     }
 
     fn begin(
@@ -288,12 +306,13 @@ impl Scrub {
             return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
         }
         if let Some(surface) = pass.surface.take() {
+            pass.bad_segments = surface.bad_segments;
             pass.has_left_bad_sector = surface.end(shared);
             shared.repairs.is_surface_owed = false;
             return self.begin_round(shared, true);
         }
         if let Some(unused) = pass.unused.take() {
-            let has_found: bool = unused.has_found || pass.corrupt_in_round > 0;
+            let has_found: bool = unused.has_found() || pass.corrupt_in_round > 0;
             return match has_found {
                 true if pass.rounds >= ROUNDS_MAX && unused.is_withheld => {
                     self.end(shared, Fitness::NotRewritten, stopped);
@@ -376,6 +395,9 @@ impl Scrub {
             (pass.unused, pass.step) = (Some(UnusedScrub::from_end_of_log(shared)), ScrubStep::Ready);
             self.before_stop = Some(LogPosition::of(shared));
         } else if matches!(pass.step, ScrubStep::Settling(_)) {
+            if pass.scans_surface {
+                shared.mark_suspects();
+            }
             (pass.structures, pass.step) = (Some(Structures::new(shared)), ScrubStep::Ready);
         } else if is_repaired && pass.scope == Scope::Disk {
             (pass.unused, pass.step) = (Some(UnusedScrub::new(shared)), ScrubStep::Ready);
@@ -404,6 +426,8 @@ impl Scrub {
         report.damage.found += superblocks.found + unreadable + stopped;
         report.damage.repaired += superblocks.repaired + repaired;
         report.damage.unrepairable += superblocks.unrepairable + unrepaired + unreadable + stopped + unwritable;
+        report.damage.found += pass.bad_segments;
+        report.damage.repaired += pass.bad_segments.saturating_sub(report.damage.unrepairable);
         let disk = shared.config.disk;
         tracing::info!(
             %disk, blocks = report.blocks, found = report.damage.found, repaired = report.damage.repaired,

@@ -79,7 +79,8 @@ pub(super) struct Pass {
     pub(super) is_requested: bool,
     /// It includes a surface scan.
     pub(super) scans_surface: bool,
-    /// That has left a bad sector in a free segment.
+    /// The segments in which that has met a bad sector, and whether one is still free.
+    pub(super) bad_segments: u64,
     pub(super) has_left_bad_sector: bool,
     /// While they are read.
     pub(super) surface: Option<SurfaceScan>,
@@ -119,6 +120,7 @@ impl Pass {
             scope,
             is_requested: false,
             scans_surface: false,
+            bad_segments: 0,
             has_left_bad_sector: false,
             surface: None,
             structures: None,

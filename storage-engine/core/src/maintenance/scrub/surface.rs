@@ -4,7 +4,8 @@
 //! can tell that a start will succeed after any further writes. It costs the size of the disk rather than that of its data, so a pass
 //! includes it only on request, or, if nobody waits for the pass, once the drive has shown a bad sector.
 //!
-//! The scan writes nothing. A segment with a read error is cleared when it is dead (`disk::repair::clear`), and a free one dies at once.
+//! A segment with a read error is cleared when it is dead (`disk::repair::clear`). A free one dies at once. One that is in use is marked
+//! before the pass ends, after the log has left it.
 
 use std::ops::Range;
 
@@ -27,6 +28,8 @@ pub(super) struct SurfaceScan {
     has_failed: bool,
     /// The segments with a read error that were not free, or could not be spared.
     suspects: Vec<u32>,
+    /// All segments with a read error.
+    pub(super) bad_segments: u64,
 }
 
 impl SurfaceScan {
@@ -61,6 +64,7 @@ impl SurfaceScan {
             let (disk, offset) = (shared.config.disk, left.start * BLOCK_BYTES);
             tracing::warn!(%disk, offset, %fault, "a segment has a bad sector: it is overwritten before its next use");
             shared.note_bad_sector(left.start);
+            self.bad_segments += 1;
             if !retire_if_free(shared, self.segment) {
                 self.suspects.push(self.segment);
             }
@@ -77,8 +81,10 @@ impl SurfaceScan {
     pub(super) fn end(self, shared: &mut Shared) -> bool {
         let mut is_any_left: bool = false;
         for segment in self.suspects {
-            is_any_left |=
-                shared.is_suspect(segment) && !retire_if_free(shared, segment) && shared.log.is_free(segment);
+            if shared.is_suspect(segment) {
+                is_any_left |= !retire_if_free(shared, segment) && shared.log.is_free(segment);
+                shared.header_damaged(shared.config.geometry.segment_offset(segment));
+            }
         }
         is_any_left
     }

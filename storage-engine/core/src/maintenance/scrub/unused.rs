@@ -1,8 +1,8 @@
 //! Scrubs the unused space that a start reads, in which only a read error matters.
 //!
 //! A start reads the headers of segments, and searches the space where the log would go on. It refuses the disk if any of that is
-//! unreadable, because acknowledged frames might be there. A running core knows that none are. So it overwrites such a block with
-//! zeros, which makes the drive remap it, or moves the log out of its segment.
+//! unreadable, because acknowledged frames might be there. A running core knows that none are. So it has the segment cleared
+//! (`disk::repair::clear`), or moves the log out of it.
 //!
 //! Where a start searches depends on all that it finds on the way. So the scrub runs a start's own [`Recovery`] of the log, and makes its
 //! reads. It drops the records and the outcome, which mean nothing while the log is being written. It also reads one more free segment,
@@ -13,11 +13,12 @@
 //! after a round that has retired no free segment: it would pass over that one, into a segment that nothing has read.
 //!
 //! # Why the zeros are safe
-//! They go only to a block that has just failed twice on its own, and only to one of these:
-//! - A block of a segment that nothing durable refers to. A free one is retired first, and so is not reused before the write has ended.
+//! They are written only after a block has failed twice on its own, and only to one of these:
+//! - A segment that nothing durable refers to. A free one is retired first, and so is not reused before the writes have ended.
 //! - The header of a segment that the log is not in. A start needs no such header, and tolerates a corrupt one.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
@@ -52,8 +53,8 @@ pub(super) struct UnusedScrub {
     reads: VecDeque<(ReadRange, Purpose)>,
     /// The offsets of the blocks that were probed.
     probed: BTreeSet<u64>,
-    /// A block has failed twice on its own.
-    pub(super) has_found: bool,
+    /// The segments in which a block has failed twice on its own.
+    bad_segments: BTreeSet<u32>,
     /// Such a block is in a free segment that cannot be spared now.
     pub(super) is_withheld: bool,
     has_retired: bool,
@@ -73,7 +74,7 @@ impl UnusedScrub {
             last_io: 0,
             reads: VecDeque::new(),
             probed: BTreeSet::new(),
-            has_found: false,
+            bad_segments: BTreeSet::new(),
             is_withheld: false,
             has_retired: false,
             is_hurried: false,
@@ -119,9 +120,24 @@ impl UnusedScrub {
         self.reads.extend(out.into_iter().map(read));
     }
 
+    pub(super) fn has_found(&self) -> bool {
+        !self.bad_segments.is_empty()
+    }
+
     /// What to read next; `None` when all was read.
     pub(super) fn next(&self) -> Option<ReadRange> {
         self.reads.front().map(|(range, _)| *range)
+    }
+
+    /// The whole segment is going to be dealt with, and failed reads are slow: so only the recovery reads any more of it.
+    fn found(&mut self, shared: &mut Shared, offset: u64) {
+        shared.note_bad_sector(offset / BLOCK_BYTES);
+        let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
+        self.bad_segments.insert(segment);
+        let blocks: Range<u64> = shared.segments.blocks_of(segment);
+        self.reads.retain(|(range, purpose)| {
+            matches!(purpose, Purpose::Recovery(_)) || !blocks.contains(&(range.offset / BLOCK_BYTES))
+        });
     }
 
     pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
@@ -132,11 +148,11 @@ impl UnusedScrub {
             (Ok(_) | Err(DiskFault::Short { .. }), _) => {}
             (Err(_), Purpose::Probe(1)) => self.reads.push_front((range, Purpose::Probe(2))),
             (Err(_), Purpose::Probe(_)) if shared.log.ordinal(range.offset).is_some() => {
-                self.has_found = true;
+                self.found(shared, range.offset);
                 self.in_log.push(range.offset);
             }
             (Err(fault), Purpose::Probe(_)) => {
-                self.has_found = true;
+                self.found(shared, range.offset);
                 replace(shared, range.offset, fault);
                 let role: Role = shared
                     .segments
@@ -144,6 +160,10 @@ impl UnusedScrub {
                 self.is_withheld |= role == Role::Free;
                 self.has_retired |= matches!(role, Role::Dead(_));
             }
+            (Err(_), _)
+                if self
+                    .bad_segments
+                    .contains(&shared.segments.segment_of(range.offset / BLOCK_BYTES)) => {}
             (Err(_), Purpose::Recovery(_) | Purpose::NextSegment) => {
                 let offsets = (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize);
                 for offset in offsets.filter(|offset| self.probed.insert(*offset)) {
@@ -156,7 +176,7 @@ impl UnusedScrub {
                 drop(recovery.completed(io, result.clone(), &mut ids, out, &mut Discard));
             });
         }
-        if self.is_hurried && self.has_found && matches!(self.reads.front(), Some((_, Purpose::Recovery(_)))) {
+        if self.is_hurried && self.has_found() && matches!(self.reads.front(), Some((_, Purpose::Recovery(_)))) {
             self.reads.clear();
         }
         if self.reads.is_empty() && !self.has_retired {
@@ -177,9 +197,11 @@ fn rest_of_segment(shared: &Shared, from: u64) -> impl Iterator<Item = (ReadRang
 fn replace(shared: &mut Shared, offset: u64, fault: &DiskFault) {
     let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
     let is_header: bool = offset == shared.config.geometry.segment_offset(segment);
-    if retire_if_free(shared, segment) || (is_header && shared.segments.role(segment) != Role::Free) {
-        tracing::warn!(disk = %shared.config.disk, offset, %fault, "an unused block is unreadable: overwriting it");
-        shared.clear_block(offset / BLOCK_BYTES);
+    if retire_if_free(shared, segment) {
+        tracing::warn!(disk = %shared.config.disk, offset, %fault, "an unused block is unreadable: overwriting its segment");
+    } else if is_header && shared.segments.role(segment) != Role::Free {
+        tracing::warn!(disk = %shared.config.disk, offset, %fault, "the header of a segment is unreadable: overwriting it");
+        shared.clear_header(segment);
     } else {
         // The last checkpoint may list the segment as free, and have a start search it.
         shared.checkpointed.request();
