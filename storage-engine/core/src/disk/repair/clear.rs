@@ -102,9 +102,12 @@ impl Shared {
         }
     }
 
-    /// Whether write-backs or the clearing of a dead segment have yet to end.
-    pub(crate) fn is_rewriting(&self) -> bool {
-        self.repairs.write_backs() > 0 || self.segments.dead().any(|segment| self.is_suspect(segment))
+    /// Whether a dead segment has yet to be cleared, or is being.
+    pub(crate) fn is_clearing(&self) -> bool {
+        let is_written = |segment: u32| self.repairs.healing.is_about(&self.segments.blocks_of(segment));
+        self.segments
+            .dead()
+            .any(|segment| self.is_suspect(segment) || is_written(segment))
     }
 
     fn zeros(&self, bytes: usize) -> Bytes {

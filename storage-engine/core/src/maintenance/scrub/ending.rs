@@ -30,8 +30,8 @@ impl Ending {
         let repairs = &shared.repairs;
         if self.generation.is_none() {
             let is_retried: bool = repairs.lost.is_empty() || !repairs.is_retry_owed;
-            let is_settled: bool =
-                is_retried && !shared.is_rewriting() && repairs.findings.is_empty() && repairs.lost.is_shown();
+            let is_written: bool = repairs.write_backs() == 0 && !shared.is_clearing();
+            let is_settled: bool = is_retried && is_written && repairs.findings.is_empty() && repairs.lost.is_shown();
             if !is_settled && !is_late {
                 return None;
             }

@@ -286,7 +286,7 @@ impl Scrub {
             return;
         };
         // One segment is out of use at a time.
-        if pass.surface.is_some() && shared.is_rewriting() {
+        if pass.surface.is_some() && shared.is_clearing() {
             pass.next = now.after(POLL_AFTER);
             return;
         }
