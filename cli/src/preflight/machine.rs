@@ -55,7 +55,11 @@ pub(super) fn checks(kubelet_dir: Option<&Path>) -> Vec<Check> {
 
 fn kernel(read: Files<'_>) -> Check {
     let release: String = read("/proc/sys/kernel/osrelease");
-    Check::new("kernel", &release).fail_if(version(&release) < (5, 15), "install Linux 5.15 or later")
+    // Enterprise kernels have old numbers and new features. The other checks probe those.
+    Check::new("kernel", &release).warn_if(
+        version(&release) < (5, 15),
+        "Cairn was not tested on it: install Linux 5.15 or later, unless its vendor has backported io_uring",
+    )
 }
 
 fn drivers(read: Files<'_>) -> Check {
@@ -167,7 +171,10 @@ fn disks(places: &Places) -> Check {
         found += &format!("; claimed only by name: {}", by_name.join(", "));
     }
     Check::new("disks", found)
-        .warn_if(is_denied, "run this as root: devices could not be read")
+        .warn_if(
+            is_denied,
+            "devices could not be read: run this as root, and in a container as a privileged one",
+        )
         .warn_if(
             empty.is_empty(),
             "attach an empty disk, unless the node is only to use volumes of others",
@@ -216,7 +223,7 @@ mod tests {
     #[test]
     fn what_is_in_the_way_has_a_remedy() {
         let cases: [Case; 11] = [
-            (kernel, "osrelease", "5.4.0-216-generic", Failed),
+            (kernel, "osrelease", "5.14.0-503.11.1.el9_5.x86_64", Warning),
             (kernel, "osrelease", "6.1.0", Ok),
             (drivers, "devices", " 43 nbd", Ok),
             (drivers, "modules.dep", "kernel/drivers/block/nbd.ko.xz:", Warning),
