@@ -91,14 +91,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             &seen.answers,
             seen.cluster.as_ref(),
         ),
-        replacement: replacement::next(
-            &hash,
-            &seen.pods,
-            seen.known_id.is_some(),
-            seen.cluster.as_ref(),
-            seen.health(),
-        )
-        .unless_paused(&hash, &seen.pods, settings.pause_after),
+        replacement: replacement::of(&hash, seen, settings.pause_after),
     })
 }
 

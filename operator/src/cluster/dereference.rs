@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState};
+use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState, NodeStatus};
 use cairn_client::joining;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Event, LimitRange, Node};
@@ -19,7 +19,7 @@ use crate::context::{Context, Error};
 use crate::crds::StorageCluster;
 use crate::engines::{self, EnginePod};
 use crate::health::{self, Heard};
-use crate::owners;
+use crate::{failover, owners};
 
 /// The time that engines have to say what cluster they are.
 const CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -55,6 +55,29 @@ impl ObservedCluster {
             .iter()
             .map(|(_, engine)| engine)
             .filter(|engine| engine.state() == NodeState::Ready)
+    }
+
+    /// Whether the cluster is known, and has no part for this pod's node. No volume can depend on its engine then.
+    pub(super) fn is_outsider(&self, pod: &EnginePod) -> bool {
+        let is_its = |node: &NodeStatus| !node.gone && node.spec.as_ref().is_some_and(|spec| spec.name == pod.node);
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.nodes.iter().any(is_its))
+    }
+
+    /// Why an outsider's engine cannot be expected to start, such as on a node without a kubelet or with too old a kernel.
+    pub(super) fn why_stranded(&self, pod: &EnginePod) -> Option<String> {
+        if pod.running || !self.is_outsider(pod) {
+            return None;
+        }
+        let is_down = |node: &Node| node.name_any() == pod.node && !failover::is_ready(node);
+        let down = || {
+            self.nodes
+                .iter()
+                .any(is_down)
+                .then(|| "the node is not ready".to_owned())
+        };
+        pod.problem.clone().or_else(down)
     }
 
     /// What the engines have decided, unless they are silent or of an earlier release.

@@ -8,6 +8,7 @@
 //! - Every node that is selected or runs an engine is labelled before the DaemonSet changes, also after a release without the label.
 //! - On a node that is no longer selected, the label is set to `false`, which stops the engine. This happens one node at a time, and only
 //!   if no volume, pod or replica of the catalogue needs the engine.
+//! - The chart's node plugin runs where the label is `true`.
 //! - The DaemonSet tolerates every taint. Taints that `spec.tolerations`, if set, does not cover keep new engines away and evict none.
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use super::dereference::ObservedCluster;
 use super::validate::Settings;
 use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
+use crate::engines::EnginePod;
 use crate::failover;
 use crate::pods;
 
@@ -69,6 +71,8 @@ pub(super) fn affinity(settings: &Settings) -> Value {
 
 /// Decides.
 pub(super) fn next(settings: &Settings, seen: &ObservedCluster) -> Placement {
+    // Without a kubelet, a pod never ends.
+    let is_stuck = |pod: &EnginePod| pod.leaving && seen.why_stranded(pod).is_some();
     let places: Vec<Place> = seen
         .nodes
         .iter()
@@ -76,12 +80,15 @@ pub(super) fn next(settings: &Settings, seen: &ObservedCluster) -> Placement {
             name: node.name_any(),
             is_selected: is_selected(settings, node),
             label: node.labels().get(LABEL).cloned(),
-            has_pod: seen.pods.iter().any(|pod| pod.node == node.name_any()),
+            has_pod: seen
+                .pods
+                .iter()
+                .any(|pod| pod.node == node.name_any() && !is_stuck(pod)),
         })
         .collect();
     let is_founded = seen.known_id.is_some() || seen.answers.iter().any(|(_, node)| !node.cluster_id.is_empty());
     // The next one is not told to go before the last one has gone.
-    let is_moving = seen.pods.iter().any(|pod| pod.leaving);
+    let is_moving = seen.pods.iter().any(|pod| pod.leaving && !is_stuck(pod));
     decide(&places, is_moving, |node| {
         if is_founded {
             need(node, &seen.answers, seen.cluster.as_ref())

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, Health};
 
+use super::dereference::ObservedCluster;
 use crate::engines::EnginePod;
 use crate::health::{self, Holder};
 use crate::quorums;
@@ -21,8 +22,18 @@ pub(super) enum Replacement {
     Paused { outdated: usize },
 }
 
-/// Decides. `template` is the hash that pods should have.
-pub(super) fn next(
+/// Decides. `template` is the hash that pods should have. Nobody waits for an engine that is no member, since it may never start or stop.
+pub(super) fn of(template: &str, seen: &ObservedCluster, pause_after: Option<u16>) -> Replacement {
+    let is_absent = |pod: &EnginePod| seen.is_outsider(pod) && (pod.leaving || !pod.running);
+    let (absent, pods): (Vec<EnginePod>, Vec<EnginePod>) = seen.pods.iter().cloned().partition(is_absent);
+    if let Some(outdated) = absent.into_iter().find(|pod| !pod.leaving && pod.template != template) {
+        return Replacement::Replace(outdated);
+    }
+    let is_founded: bool = seen.known_id.is_some();
+    next(template, &pods, is_founded, seen.cluster.as_ref(), seen.health()).unless_paused(template, &pods, pause_after)
+}
+
+fn next(
     template: &str,
     pods: &[EnginePod],
     is_founded: bool,
@@ -93,7 +104,7 @@ fn earlier(outdated: &[&EnginePod], cluster: &ClusterStatus) -> Result<EnginePod
 
 impl Replacement {
     /// Stops once so many engines have the template. One that had it before an outdated one was created shows a rollback, which goes on.
-    pub(super) fn unless_paused(self, template: &str, pods: &[EnginePod], after: Option<u16>) -> Self {
+    fn unless_paused(self, template: &str, pods: &[EnginePod], after: Option<u16>) -> Self {
         let (new, old): (Vec<&EnginePod>, Vec<&EnginePod>) = pods.iter().partition(|pod| pod.template == template);
         let latest: u64 = old.iter().map(|pod| pod.generation).max().unwrap_or(0);
         let is_paused: bool =
@@ -192,6 +203,32 @@ mod tests {
         ));
         pods[0].running = true;
         assert_eq!(node_of(next("new", &pods, true, Some(&cluster(3, &[])))), "b");
+    }
+
+    #[test]
+    fn an_engine_that_is_no_member_holds_up_nobody() {
+        let step = |other: EnginePod, is_known: bool| {
+            let seen: ObservedCluster = ObservedCluster {
+                pods: vec![pod("a", "old", true), other],
+                cluster: is_known.then(|| cluster(3, &[])),
+                ..ObservedCluster::default()
+            };
+            of("new", &seen, Some(1))
+        };
+        let leaving = |node: &str| EnginePod {
+            leaving: true,
+            ..pod(node, "old", false)
+        };
+        assert_eq!(node_of(step(pod("fargate", "old", false), true)), "fargate");
+        assert_eq!(node_of(step(pod("fargate", "new", false), true)), "a");
+        assert_eq!(node_of(step(leaving("fargate"), true)), "a");
+        for (other, is_known) in [
+            (pod("b", "new", false), true),
+            (leaving("b"), true),
+            (leaving("fargate"), false),
+        ] {
+            assert!(matches!(step(other, is_known), Replacement::Wait { .. }));
+        }
     }
 
     #[test]

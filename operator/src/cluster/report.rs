@@ -16,6 +16,7 @@ use super::{LATER, MANAGER, SOON};
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
+use crate::engines::EnginePod;
 
 /// Writes the status; returns the pause before the next look.
 pub(super) async fn report(
@@ -34,6 +35,12 @@ pub(super) async fn report(
     let good = Finding::new("Ready", State::Good, "Serving", "volumes can be created and used");
     // Outdated engines serve.
     let ready = ready(&findings[..3], good);
+    // Volumes do without nodes that have never joined, so only this condition tells of them.
+    if findings[0].state == State::Good
+        && let Some(stranded) = stranded_engines(seen)
+    {
+        findings[0] = stranded;
+    }
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
     let mut pause: Duration = context.pause(object, &findings, SOON..=LATER);
     if applied.replacement != Replacement::UpToDate {
@@ -83,11 +90,36 @@ fn versions(seen: &ObservedCluster) -> String {
     versions.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
-    let about = "EnginesRunning";
-    let wanted = usize::try_from(applied.nodes_wanted).unwrap_or_default();
-    let problems: Vec<String> = seen
+const ENGINES_RUNNING: &str = "EnginesRunning";
+
+fn stranded_engines(seen: &ObservedCluster) -> Option<Finding> {
+    let reasons = seen
         .pods
+        .iter()
+        .filter(|pod| !pod.leaving)
+        .filter_map(|pod| Some(format!("{}: {}", pod.node, seen.why_stranded(pod)?)));
+    let message: String = Vec::from_iter(reasons).join("; ");
+    let remedy: &str =
+        "Pods on such a node cannot use volumes. To leave it out, set spec.nodeSelector or spec.tolerations";
+    (!message.is_empty()).then(|| {
+        Finding::new(
+            ENGINES_RUNNING,
+            State::Bad,
+            "EngineFailed",
+            format!("{message}. {remedy}"),
+        )
+    })
+}
+
+/// Without the stranded ones.
+fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
+    let about = ENGINES_RUNNING;
+    let (stranded, pods): (Vec<&EnginePod>, Vec<&EnginePod>) =
+        seen.pods.iter().partition(|pod| seen.why_stranded(pod).is_some());
+    let wanted = usize::try_from(applied.nodes_wanted)
+        .unwrap_or_default()
+        .saturating_sub(stranded.len());
+    let problems: Vec<String> = pods
         .iter()
         .filter(|pod| !pod.leaving)
         .filter_map(|pod| Some(format!("{}: {}", pod.node, pod.problem.as_ref()?)))
@@ -95,7 +127,7 @@ fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
     if !problems.is_empty() {
         return Finding::new(about, State::Bad, "EngineFailed", problems.join("; "));
     }
-    if let Some(refusal) = seen.pods_refused.as_ref().filter(|_| seen.pods.len() < wanted) {
+    if let Some(refusal) = seen.pods_refused.as_ref().filter(|_| pods.len() < wanted) {
         return Finding::new(about, State::Bad, "PodsRefused", refused(refusal));
     }
     if wanted == 0 && applied.placed.state == State::Bad {
@@ -176,4 +208,57 @@ fn refused(refusal: &str) -> String {
         ""
     };
     format!("Kubernetes cannot create engine pods: {refusal}{remedy}")
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::control::{ClusterStatus, NodeInfo, NodeSpec, NodeStatus};
+    use k8s_openapi::api::core::v1::Node;
+
+    use super::*;
+
+    /// The member `a` answers. The engine of `other` does not run, and its Node has no conditions.
+    fn judge(other: &str, members: &[&str]) -> (State, Option<String>) {
+        let member = |name: &&str| NodeStatus {
+            spec: Some(NodeSpec {
+                name: (*name).to_owned(),
+                ..NodeSpec::default()
+            }),
+            ..NodeStatus::default()
+        };
+        let pod = |node: &str| EnginePod {
+            node: node.to_owned(),
+            running: node == "a",
+            ..EnginePod::default()
+        };
+        let mut node: Node = Node::default();
+        node.metadata.name = Some(other.to_owned());
+        let seen: ObservedCluster = ObservedCluster {
+            pods: vec![pod("a"), pod(other)],
+            nodes: vec![node],
+            answers: vec![(String::new(), NodeInfo::default())],
+            cluster: Some(ClusterStatus {
+                nodes: members.iter().map(member).collect(),
+                ..ClusterStatus::default()
+            }),
+            ..ObservedCluster::default()
+        };
+        let applied: Applied = Applied {
+            nodes_wanted: 2,
+            placed: Finding::new("Placed", State::Good, "AsSelected", ""),
+            formation: Formation::Whole,
+            refusal: None,
+            replacement: Replacement::UpToDate,
+        };
+        let stranded: Option<String> = stranded_engines(&seen).map(|finding| finding.message);
+        (engines_running(&seen, &applied).state, stranded)
+    }
+
+    #[test]
+    fn a_node_that_has_never_joined_is_reported_and_not_waited_for() {
+        let (state, stranded) = judge("fargate", &["a"]);
+        assert_eq!(state, State::Good);
+        assert!(stranded.is_some_and(|message| message.starts_with("fargate: the node is not ready")));
+        assert_eq!(judge("b", &["a", "b"]), (State::Underway, None));
+    }
 }

@@ -27,6 +27,7 @@ use self::leases::Leases;
 pub(crate) use self::taint::is_fenced;
 pub(crate) use self::users::users;
 use self::watch::Watch;
+pub(crate) use self::watch::is_ready;
 use crate::context::{Context, Error};
 
 /// The pause between two looks.

@@ -153,7 +153,7 @@ async fn read(context: &Context, ages: &Mutex<Leases>, names: &[&str]) -> Result
     Ok(())
 }
 
-fn is_ready(node: &Node) -> bool {
+pub(crate) fn is_ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions.is_some_and(|conditions| {
         conditions
