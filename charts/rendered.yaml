@@ -555,20 +555,21 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: cairn
         app.kubernetes.io/component: csi-node
         app.kubernetes.io/instance: cairn
-        app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: cairn
+        app.kubernetes.io/version: 0.1.0
     spec:
       # Some clusters allow privileged pods to certain accounts only.
       serviceAccountName: cairn-csi-node
       # It asks the kubelet and the engine of its node, never the Kubernetes API.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: system-node-critical
+      priorityClassName: "system-node-critical"
       
-      nodeSelector: {kubernetes.io/os: linux}
+      # It is of no use without an engine. The operator labels the nodes that have one.
+      nodeSelector: {kubernetes.io/os: linux, cairn.storage/engine: "true"}
       # Volumes have to be unmounted on every node that has some, whatever is wrong with it.
       tolerations:
         - operator: Exists
@@ -626,15 +627,25 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: cairn
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: cairn
-        app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: cairn
+        app.kubernetes.io/version: 0.1.0
     spec:
       serviceAccountName: cairn-backup
       
-      nodeSelector: {kubernetes.io/os: linux}
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: backup
+                  app.kubernetes.io/name: cairn
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
@@ -695,26 +706,26 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: cairn
         app.kubernetes.io/component: csi-controller
         app.kubernetes.io/instance: cairn
-        app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: cairn
+        app.kubernetes.io/version: 0.1.0
     spec:
       serviceAccountName: cairn-csi-controller
-      priorityClassName: system-cluster-critical
       
-      nodeSelector: {kubernetes.io/os: linux}
+      priorityClassName: "system-cluster-critical"
+      nodeSelector: {"kubernetes.io/os":"linux"}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/name: cairn
-                    app.kubernetes.io/component: csi-controller
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: csi-controller
+                  app.kubernetes.io/name: cairn
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
@@ -848,30 +859,30 @@ spec:
       app.kubernetes.io/component: operator
   template:
     metadata:
+      # The annotation restarts the operator when the default objects change.
       labels:
-        app.kubernetes.io/name: cairn
         app.kubernetes.io/component: operator
         app.kubernetes.io/instance: cairn
-        app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: cairn
+        app.kubernetes.io/version: 0.1.0
       annotations:
-        # Restarts the operator when the default objects change.
-        cairn.storage/wishes: "c79aa848bc32a93e"
+        cairn.storage/wishes: c79aa848bc32a93e
     spec:
       serviceAccountName: cairn-operator
-      priorityClassName: system-cluster-critical
       
-      nodeSelector: {kubernetes.io/os: linux}
+      priorityClassName: "system-cluster-critical"
+      nodeSelector: {"kubernetes.io/os":"linux"}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/name: cairn
-                    app.kubernetes.io/component: operator
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: operator
+                  app.kubernetes.io/name: cairn
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}

@@ -11,6 +11,11 @@ image:
 # Names of image pull Secrets in the release's namespace.
 imagePullSecrets: []
 
+# Settings for all pods of the chart: nodeSelector, tolerations, affinity, priorityClassName, labels, annotations,
+# serviceAccountAnnotations and env. A component's own `pod` adds to these maps, and replaces these lists. Engines and node
+# plugins are placed by `cluster.spec`, and engines take only serviceAccountAnnotations from here.
+pod: {}
+
 # The kubelet's root directory. k3s: /var/lib/kubelet; k0s: /var/lib/k0s/kubelet; microk8s:
 # /var/snap/microk8s/common/var/lib/kubelet.
 kubeletDir: /var/lib/kubelet
@@ -88,12 +93,17 @@ csi:
   controller:
     replicas: 2
     resources: {}
+    # As the top-level `pod`, for this component.
+    pod: {}
   # The CSI node DaemonSet: the resource requests and limits of its driver.
   node:
     resources: {}
+    # As the top-level `pod`, for this component.
+    pod: {}
 
 # The sidecar and the classes for VolumeSnapshots and VolumeGroupSnapshots. They need the snapshot CRDs and a snapshot
-# controller, which most distributions include. If you install those later, run `helm upgrade`.
+# controller, which k3s, k0s and Talos lack (docs/runbooks.md, NoSnapshots). If you install those later, run
+# `helm upgrade`.
 snapshots:
   enabled: true
 
@@ -111,6 +121,8 @@ backups:
     requests: {cpu: 10m, memory: 32Mi}
     # 256 MiB each for the worker's job, for restores, and for a `cairn backup` that you run in the pod.
     limits: {memory: 768Mi}
+  # As the top-level `pod`, for this component.
+  pod: {}
 
 # Commands that pods name for before and after scheduled snapshots and backups (docs/kubernetes/hooks.md).
 hooks:
@@ -158,6 +170,8 @@ dashboard:
   resources:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 256Mi}
+  # As the top-level `pod`, for this component.
+  pod: {}
 
 # The OpenTelemetry collector to which the CSI driver and the engines send traces of API calls, such as
 # http://collector.monitoring:4317. Tracing is off if this is empty.
@@ -173,6 +187,8 @@ operator:
   logLevel: info
   resources:
     requests: {cpu: 20m, memory: 32Mi}
+  # As the top-level `pod`, for this component.
+  pod: {}
 
 # Cairn's CRDs. `helm uninstall` keeps them and all their objects.
 crds:

@@ -3,31 +3,49 @@
 //! The operator creates them because a chart cannot contain instances of CRDs that it installs itself, and because they must survive when
 //! the chart is uninstalled.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::Value;
 
+use crate::conditions::{Finding, State};
 use crate::context::Context;
+use crate::owners::WISHES;
 
 /// The manager of the fields that the values name. Who changes one by hand owns it from then on.
 const MANAGER: &str = "cairn-chart";
 
-/// Makes them, and says in the log what is left as it was.
-pub(crate) async fn make(context: &Context) {
-    let Some(path) = &context.args.wishes else { return };
-    let wishes = match read(path) {
-        Ok(wishes) => wishes,
+/// The pauses between attempts double from the first to the last.
+const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(300);
+
+/// Tries once to make them all. Returns those that were refused, for [`retry`].
+pub(crate) async fn make(context: &Context) -> Vec<Value> {
+    match context.args.wishes.as_deref().map(read).transpose() {
+        Ok(wishes) => apply_all(context, wishes.unwrap_or_default()).await,
         Err(error) => {
-            tracing::error!(
-                error = format!("{error:#}"),
-                "the objects of the installation cannot be read"
-            );
-            return;
+            report(context, format!("{error:#}")).await;
+            Vec::new()
         }
-    };
+    }
+}
+
+/// Goes on until none is refused. One that was made is not made again, so it can be deleted.
+pub(crate) async fn retry(context: &Context, mut refused: Vec<Value>) {
+    let mut pause: Duration = *RETRY_PAUSES.start();
+    while !refused.is_empty() {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(*RETRY_PAUSES.end());
+        refused = apply_all(context, refused).await;
+    }
+}
+
+async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
+    let mut refused: Vec<Value> = Vec::new();
     for mut wish in wishes {
         let [kind, name] = ["/kind", "/metadata/name"].map(|field| text(&wish, field).to_owned());
         match apply_what_is_ours(context, &mut wish).await {
@@ -38,8 +56,26 @@ pub(crate) async fn make(context: &Context) {
                 fields = left.join(" "),
                 "applied the installation's objects, except for fields that were changed by others"
             ),
-            Err(error) => tracing::error!(kind, name, %error, "an object of the installation was refused"),
+            Err(error) => {
+                let why: String = match &error {
+                    kube::Error::Api(status) => status.message.clone(),
+                    other => other.to_string(),
+                };
+                report(context, format!("{kind} {name} of the Helm values was refused: {why}")).await;
+                refused.push(wish);
+            }
         }
+    }
+    refused
+}
+
+/// The event is about the ConfigMap with the values, since the refused object may not exist.
+async fn report(context: &Context, message: String) {
+    tracing::error!(error = message, "an object of the installation was not applied");
+    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    if let Ok(map) = maps.get(WISHES).await {
+        let finding: Finding = Finding::new("ApplyValues", State::Bad, "ValuesRefused", message);
+        context.tell(&map, &[&finding]).await;
     }
 }
 

@@ -16,7 +16,7 @@ use crate::args::OperatorArgs;
 use crate::error::Error;
 
 /// Objects of the chart, besides the operator's Deployment.
-const WISHES: &str = "cairn-wishes";
+pub(crate) const WISHES: &str = "cairn-wishes";
 const ACCOUNT: &str = "cairn-operator";
 
 /// The owners that are there.

@@ -110,9 +110,10 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
             return;
         }
         tracing::info!("this replica leads");
-        defaults::make(context).await;
+        let refused: Vec<serde_json::Value> = defaults::make(context).await;
         let controllers = async {
             tokio::join!(
+                defaults::retry(context, refused),
                 certificate_renewal::run(context),
                 cluster::run(context.clone()),
                 node::run(context.clone()),

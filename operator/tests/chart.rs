@@ -12,6 +12,7 @@ use std::process::{Command, Output};
 
 use cairn_client::problems;
 use cairn_skip::skip;
+use serde_json::{Value, json};
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -94,11 +95,60 @@ fn pods_go_to_linux_nodes_only() {
     let workloads: Vec<&str> = workloads.collect();
     assert_eq!(workloads.len(), 4);
     for workload in workloads {
-        assert!(
-            workload.contains("nodeSelector: {kubernetes.io/os: linux}"),
-            "{workload}"
-        );
+        let pod: Value = serde_saphyr::from_str::<Value>(workload).unwrap()["spec"]["template"]["spec"].take();
+        assert_eq!(pod["nodeSelector"]["kubernetes.io/os"], "linux", "{workload}");
     }
+}
+
+#[test]
+fn every_pod_takes_the_common_values_and_its_own() {
+    let common: Value = json!({
+        "nodeSelector": {"tier": "storage"},
+        "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+        "labels": {"team": "yes", "app.kubernetes.io/name": "other"},
+        "annotations": {"note": "a: {b}\n\"c\""},
+        "serviceAccountAnnotations": {"role": "storage"},
+        "env": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}],
+    });
+    let spec: Value = json!({"members": 5, "image": null, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
+    let values: String = format!("pod={common},cluster.spec={spec}");
+    let own: &str = "dashboard.enabled=true,backups.pod.nodeSelector.tier=backup,backups.pod.priorityClassName=low";
+    let Some(output) = template(&["--set-json", &values, "--set", own, "--set", "crds.install=false"]) else {
+        return skip("it needs Helm");
+    };
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+    let mut pods: usize = 0;
+    for object in &objects {
+        if object["kind"] == "ServiceAccount" {
+            assert_eq!(object["metadata"]["annotations"]["role"], "storage", "{object}");
+        }
+        let Some(Value::Object(template)) = object.pointer("/spec/template") else {
+            continue;
+        };
+        pods += 1;
+        let (metadata, pod): (&Value, &Value) = (&template["metadata"], &template["spec"]);
+        assert_eq!(metadata["labels"]["team"], "yes", "{object}");
+        assert_eq!(metadata["labels"]["app.kubernetes.io/name"], "cairn", "{object}");
+        assert_eq!(
+            metadata["annotations"]["note"], common["annotations"]["note"],
+            "{object}"
+        );
+        assert!(
+            pod["containers"][0]["env"]
+                .as_array()
+                .unwrap()
+                .contains(&common["env"][0]),
+            "{object}"
+        );
+        let (tier, toleration): (&Value, &Value) = (&pod["nodeSelector"]["tier"], &pod["tolerations"][2]);
+        match object["metadata"]["name"].as_str().unwrap() {
+            "cairn-csi-node" => assert!(tier.is_null() && pod["nodeSelector"]["cairn.storage/engine"] == "true"),
+            "cairn-backup" => assert!(tier == "backup" && pod["priorityClassName"] == "low"),
+            _ => assert!(tier == "storage" && *toleration == common["tolerations"][0], "{object}"),
+        }
+    }
+    assert_eq!(pods, 5);
 }
 
 #[test]
@@ -121,6 +171,15 @@ fn values_that_cannot_be_are_refused_by_name() {
             "sharedFilesystems.image",
         ),
         ("pools[0].name=Fast", "name"),
+        ("cluster.spec.members=2", "members"),
+        ("cluster.spec.member=1", "member"),
+        ("cluster.spec.logLevel=loud", "logLevel"),
+        ("cluster.spec.encryption.secret=keys", "secret"),
+        ("pools[0].name=a,pools[0].spec.claims=true", "claims"),
+        ("pools[0].name=a,pools[0].spec.selector.devices={sdb}", "devices"),
+        ("pools[0].name=a,pools[0].spec.selector.minSize=1 TB", "minSize"),
+        ("operator.pod.toleration[0].key=a", "toleration"),
+        ("csi.node.pod.nodeSelector.disks=fast", "nodeSelector"),
     ] {
         let Some(output) = template(&["--set", value]) else {
             return skip("it needs Helm");

@@ -55,24 +55,66 @@ capabilities: {drop: [ALL]}
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{/* Two replicas are of no use on one node: the one that dies. */}}
-{{- define "cairn.apart" -}}
-affinity:
-  podAntiAffinity:
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm:
-          topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels:
-              {{- include "cairn.selector" . | nindent 14 }}
+{{/* The `pod` values of a component over the common ones, as JSON. Takes (list $ "component"). */}}
+{{- define "cairn.pod" -}}
+{{- $values := (index . 0).Values }}
+{{- $own := dict "operator" $values.operator "csi-controller" $values.csi.controller "csi-node" $values.csi.node "backup" $values.backups "dashboard" $values.dashboard }}
+{{- mergeOverwrite (deepCopy ($values.pod | default dict)) ((get $own (index . 1) | default dict).pod | default dict) | toJson }}
 {{- end }}
 
-{{/* A pod on a dead node must not be waited for: its successor starts elsewhere at once. */}}
-{{- define "cairn.impatient" -}}
+{{/* The labels and annotations of a pod. Takes (list $ "component" annotations). Cairn's own win. */}}
+{{- define "cairn.podMetadata" -}}
+{{- $pod := include "cairn.pod" . | fromJson -}}
+labels:
+  {{- merge (include "cairn.labels" . | fromYaml) ($pod.labels | default dict) | toYaml | nindent 2 }}
+{{- with merge (index . 2) ($pod.annotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "cairn.accountAnnotations" -}}
+{{- with (include "cairn.pod" . | fromJson).serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{/* The end of the `env` of a pod's main container. */}}
+{{- define "cairn.env" -}}
+{{- range (include "cairn.pod" . | fromJson).env }}
+            - {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Where a Deployment's pods run. Takes (list $ "component" "default priority class"). */}}
+{{- define "cairn.placement" -}}
+{{- $pod := include "cairn.pod" . | fromJson }}
+{{- with $pod.priorityClassName | default (index . 2) -}}
+priorityClassName: {{ quote . }}
+{{ end -}}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") ($pod.nodeSelector | default dict) | toJson }}
+affinity:
+  {{- mergeOverwrite (include "cairn.apart" . | fromYaml) ($pod.affinity | default dict) | toYaml | nindent 2 }}
+{{- /* A pod on a dead node must not be waited for: its successor starts elsewhere at once. The first match counts. */}}
 tolerations:
   - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
   - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+  {{- range $pod.tolerations }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* Two replicas are of no use on one node: the one that dies. */}}
+{{- define "cairn.apart" -}}
+podAntiAffinity:
+  preferredDuringSchedulingIgnoredDuringExecution:
+    - weight: 100
+      podAffinityTerm:
+        topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels:
+            {{- include "cairn.selector" . | nindent 12 }}
 {{- end }}
 
 {{/* What a pod needs to reach the targets of backups. `--reuse-values` of an earlier release has no `backups`. */}}

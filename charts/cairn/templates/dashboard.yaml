@@ -26,16 +26,13 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
       # A mesh's proxy would lead the network to loopback.
-      annotations: {sidecar.istio.io/inject: "false", linkerd.io/inject: disabled}
+      {{- include "cairn.podMetadata" (append $this (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled")) | nindent 6 }}
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 1
       {{- include "cairn.pullSecrets" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
-      {{- include "cairn.impatient" . | nindent 6 }}
+      {{- include "cairn.placement" (append $this "") | nindent 6 }}
       securityContext: {fsGroup: 65532}
       containers:
         - name: dashboard
@@ -44,6 +41,7 @@ spec:
           command: [/usr/local/bin/cairn, dashboard, --read-only, --no-sign-in, --port=7480]
           env:
             - {name: CAIRN_CONFIG, value: /etc/cairn-dashboard/config.toml}
+            {{- include "cairn.env" $this }}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError

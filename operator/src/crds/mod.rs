@@ -132,3 +132,5 @@ fn tidy(value: &mut Value, is_theirs: bool) {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod values_schema;

@@ -4,6 +4,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: cairn-backup
+  {{- include "cairn.accountAnnotations" $this }}
   labels:
     {{- include "cairn.labels" $this | nindent 4 }}
 ---

@@ -24,13 +24,11 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
+      {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}
     spec:
       serviceAccountName: cairn-backup
       {{- include "cairn.pullSecrets" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
-      {{- include "cairn.impatient" . | nindent 6 }}
+      {{- include "cairn.placement" (append $this "") | nindent 6 }}
       securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: backup
@@ -46,6 +44,7 @@ spec:
             {{- end }}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_CONFIG, value: /run/cairn-backup/config.toml}
+            {{- include "cairn.env" $this }}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError

@@ -3,6 +3,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: cairn-csi-controller
+  {{- include "cairn.accountAnnotations" $this }}
   labels:
     {{- include "cairn.labels" $this | nindent 4 }}
 ---

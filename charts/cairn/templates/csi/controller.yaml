@@ -29,15 +29,11 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
+      {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}
     spec:
       serviceAccountName: cairn-csi-controller
-      priorityClassName: system-cluster-critical
       {{- include "cairn.pullSecrets" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
-      {{- include "cairn.apart" $this | nindent 6 }}
-      {{- include "cairn.impatient" . | nindent 6 }}
+      {{- include "cairn.placement" (append $this "system-cluster-critical") | nindent 6 }}
       securityContext: {fsGroup: 65532}
       containers:
         - name: driver
@@ -59,6 +55,7 @@ spec:
             {{- with .Values.tracing.endpoint }}
             - {name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ . | quote }}}
             {{- end }}
+            {{- include "cairn.env" $this }}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError

@@ -14,17 +14,17 @@ spec:
     rollingUpdate: {maxUnavailable: 10%}
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
+      {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}
     spec:
       # Some clusters allow privileged pods to certain accounts only.
       serviceAccountName: cairn-csi-node
       # It asks the kubelet and the engine of its node, never the Kubernetes API.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: system-node-critical
+      priorityClassName: {{ (include "cairn.pod" $this | fromJson).priorityClassName | default "system-node-critical" | quote }}
       {{- include "cairn.pullSecrets" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
+      # It is of no use without an engine. The operator labels the nodes that have one.
+      nodeSelector: {kubernetes.io/os: linux, cairn.storage/engine: "true"}
       # Volumes have to be unmounted on every node that has some, whatever is wrong with it.
       tolerations:
         - operator: Exists
@@ -73,6 +73,7 @@ spec:
             {{- with .Values.tracing.endpoint }}
             - {name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ . | quote }}}
             {{- end }}
+            {{- include "cairn.env" $this }}
           # Mounts that the kubelet sees can only be made by a privileged container.
           securityContext: {privileged: true}
           # A wrong kubeletDir, or a kernel without a way to make devices, is its last line, and shown by `kubectl describe`.

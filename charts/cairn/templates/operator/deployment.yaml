@@ -36,18 +36,12 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
-      annotations:
-        # Restarts the operator when the default objects change.
-        cairn.storage/wishes: {{ toJson $wishes | sha256sum | trunc 16 | quote }}
+      # The annotation restarts the operator when the default objects change.
+      {{- include "cairn.podMetadata" (append $this (dict "cairn.storage/wishes" (toJson $wishes | sha256sum | trunc 16))) | nindent 6 }}
     spec:
       serviceAccountName: cairn-operator
-      priorityClassName: system-cluster-critical
       {{- include "cairn.pullSecrets" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
-      {{- include "cairn.apart" $this | nindent 6 }}
-      {{- include "cairn.impatient" . | nindent 6 }}
+      {{- include "cairn.placement" (append $this "system-cluster-critical") | nindent 6 }}
       containers:
         - name: operator
           image: {{ include "cairn.image" . }}
@@ -81,6 +75,7 @@ spec:
             - {name: CAIRN_CHANGED_BLOCKS, value: cairn-changed-blocks.{{ .Release.Namespace }}.svc}
             {{- end }}
             - {name: RUST_LOG, value: {{ .Values.operator.logLevel }}}
+            {{- include "cairn.env" $this }}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError

@@ -5,6 +5,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: cairn-{{ $component }}
+  {{- include "cairn.accountAnnotations" (list $ $component) }}
   labels:
     {{- include "cairn.labels" (list $ $component) | nindent 4 }}
 automountServiceAccountToken: false
