@@ -14,7 +14,7 @@
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! The space that a start searches moves on with the log, over sectors that only a [`surface`] scan has read. So a short pass reads it
-//! again before the engine stops, and once more when all clients and peers are gone, if it has moved meanwhile.
+//! again before the engine stops ([`stop`]).
 //!
 //! # Why it is safe
 //! It reads the locations in the map, and a block stays intact until its segment is reused. Location and checksum are taken together,
@@ -34,6 +34,7 @@ mod ending;
 mod headers;
 mod pages;
 mod pass;
+mod stop;
 mod stretch;
 mod structures;
 pub(crate) mod superblocks;
@@ -59,6 +60,7 @@ use crate::mutation::mutated;
 use crate::time::Timestamp;
 use ending::Ending;
 use pass::{Batch, Found, Pass, READ_BYTES_MIN, Scope, ScrubStep};
+use stop::LogPosition;
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use structures::Structures;
 use superblocks::SuperblockScrub;
@@ -83,10 +85,6 @@ const WRITE_BACKS_WAITING_MAX: usize = 1024;
 /// What is still damaged after so many rounds counts as unrepairable: the drive does not remap it.
 const ROUNDS_MAX: u32 = 8;
 
-/// How long the pass before a stop may go on once all connections are closed, and the same on a drive that has shown a bad sector.
-const WIND_DOWN: Duration = Duration::from_secs(1);
-const WIND_DOWN_WITH_BAD_SECTORS: Duration = Duration::from_secs(5);
-
 /// How far a pass has made the disk fit for a start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fitness {
@@ -97,22 +95,6 @@ enum Fitness {
     Unreadable,
     /// It could not be rewritten, because its segment is one of the last free ones.
     NotRewritten,
-}
-
-/// What the space that a start searches depends on.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct LogPosition {
-    segments_begun: u64,
-    checkpoint: u64,
-}
-
-impl LogPosition {
-    const fn of(shared: &Shared) -> Self {
-        Self {
-            segments_begun: shared.log.segments_begun(),
-            checkpoint: shared.checkpointed.generation(),
-        }
-    }
 }
 
 /// The scrubbing of one disk.
@@ -198,46 +180,6 @@ impl Scrub {
                 self.begin(shared, groups, bytes_per_s, scans_surface).is_requested = true;
             }
         }
-    }
-
-    fn begin_before_stop(&mut self, shared: &Shared) {
-        let nowhere: ScrubPlace = ScrubPlace::in_volume(GroupId(0), Lba(0));
-        let short: &mut Pass = self
-            .pass
-            .insert(Pass::new(shared, nowhere, u64::MAX, Scope::BeforeStop));
-        (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(shared)));
-        self.before_stop = Some(LogPosition::of(shared));
-    }
-
-    /// Nothing adds to the log any more. Returns whether the engine can stop: the pass before the stop is repeated until it has read what
-    /// a start searches now, or its time is up. Clients wait for the restart meanwhile.
-    pub(crate) fn wind_down(&mut self, shared: &Shared) -> bool {
-        let is_first_call: bool = self.winding_down_since.is_none();
-        let waited: Duration = shared.now.since(*self.winding_down_since.get_or_insert(shared.now));
-        let Some(position) = self.before_stop else {
-            return true;
-        };
-        let is_reading: bool = self.pass.as_ref().is_some_and(|pass| pass.scope == Scope::BeforeStop);
-        let (has_moved, is_moving): (bool, bool) =
-            (position != LogPosition::of(shared), shared.checkpointed.is_writing());
-        if !is_reading && !has_moved && !is_moving {
-            return true;
-        }
-        let is_late: bool = match shared.repairs.is_surface_owed {
-            true => waited > WIND_DOWN_WITH_BAD_SECTORS,
-            // It has had its time, unless the log has moved.
-            false => waited > WIND_DOWN || (is_first_call && !has_moved && !is_moving),
-        };
-        if is_late {
-            tracing::info!("a disk stops before it has read all that its next start searches");
-        } else if has_moved && !is_moving && (is_first_call || !is_reading) {
-            self.begin_before_stop(shared);
-        }
-        is_late
-    }
-
-    pub(crate) const fn is_winding_down(&self) -> bool {
-        self.winding_down_since.is_some()
     }
 
     fn begin(
@@ -331,6 +273,13 @@ impl Scrub {
             pass.next = now.after(POLL_AFTER);
             return;
         }
+        self.read_stretches(shared, groups, since);
+    }
+
+    /// Reads the next blocks of volumes, whose time counts from `since`, or begins the part that follows them.
+    fn read_stretches(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, since: Timestamp) {
+        let Some(pass) = &mut self.pass else { return };
+        let now: Timestamp = shared.now;
         let stretches = match pass.next_stretches(groups) {
             Ok(stretches) if stretches.is_empty() && pass.scans_surface => {
                 (pass.surface, pass.next) = (Some(SurfaceScan::default()), now.after(POLL_AFTER));
