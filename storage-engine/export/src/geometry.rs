@@ -13,21 +13,26 @@ use crate::source::{BLOCK, Device};
 
 /// Of each region. A disk takes its segments in ascending order.
 const SEGMENTS_SAMPLED: u32 = 16;
+/// The first header is looked for in so many. Segments in which a sector has failed have none.
+const SEGMENTS_SEARCHED: u32 = 1024;
 
 /// The superblock that a device of this size would have, without its cluster and node; `None` if it shows no sign of being a disk.
 pub fn derive_superblock(device: &dyn Device, device_size: u64) -> Option<Superblock> {
     let header_at = |offset: u64| SegmentHeader::decode(&device.read(offset, BLOCK)?).ok();
     // More than the first segment may be wiped. A header counts only at its own place, since a volume may hold the image of a disk.
-    let disk: DiskId = (0..SEGMENTS_SAMPLED).find_map(|segment| {
+    let (disk, first): (DiskId, u32) = (0..SEGMENTS_SEARCHED).find_map(|segment| {
         let sizes = (SEGMENT_SIZE_MIN.ilog2()..=SEGMENT_SIZE_MAX.ilog2()).map(|power| 1_u64 << power);
         let mut headers = sizes.filter_map(|size| header_at(SEGMENTS_START_DEFAULT + size * u64::from(segment)));
-        Some(headers.find(|found| found.segment == segment)?.disk.whole())
+        Some((headers.find(|found| found.segment == segment)?.disk.whole(), segment))
     })?;
     let headers_found = |layout: &Superblock| {
-        let places = (0..layout.regions).flat_map(|region| (0..SEGMENTS_SAMPLED).map(move |segment| (region, segment)));
+        let sampled =
+            || (0..SEGMENTS_SAMPLED).chain((first..first + SEGMENTS_SAMPLED).filter(|own| *own >= SEGMENTS_SAMPLED));
+        let places = (0..layout.regions).flat_map(|region| sampled().map(move |segment| (region, segment)));
         let is_there = |&(region, segment): &(u8, u32)| {
-            header_at(layout.region_start(region) + layout.geometry.segment_offset(segment))
-                .is_some_and(|found| (found.disk, found.segment) == (disk.region(region), segment))
+            segment < layout.geometry.segment_count
+                && header_at(layout.region_start(region) + layout.geometry.segment_offset(segment))
+                    .is_some_and(|found| (found.disk, found.segment) == (disk.region(region), segment))
         };
         places.filter(is_there).count()
     };
@@ -102,9 +107,11 @@ mod tests {
     #[test]
     fn the_first_segments_may_be_wiped_too() {
         let layout: Superblock = Superblock::unclaimed(DISK, SIZE, 4 << 20, 0).unwrap();
-        let mut device: Sparse = with_used_segments(&layout, 8);
-        device.0.retain(|offset, _| *offset > 16 << 20);
-        assert_eq!(derive_superblock(&device, SIZE), Some(layout));
+        for (used, wiped_mib) in [(8, 16), (103, 400)] {
+            let mut device: Sparse = with_used_segments(&layout, used);
+            device.0.retain(|offset, _| *offset > wiped_mib << 20);
+            assert_eq!(derive_superblock(&device, SIZE), Some(layout));
+        }
     }
 
     #[test]

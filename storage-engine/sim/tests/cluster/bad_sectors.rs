@@ -128,6 +128,23 @@ fn writes_to_a_sole_replica_fail_rather_than_go_to_quarantined_segments() {
 }
 
 #[test]
+fn a_surface_scan_waits_out_an_outage_and_suspects_nothing() {
+    let (mut cluster, _, device) = sole_replica();
+    overwrite(&mut cluster, device, 1024);
+    let bytes_per_s: Option<u64> = Some(16 << 20);
+    cluster
+        .command(0, Command::Scrub(ScrubRequest::BeginSurface { bytes_per_s }))
+        .unwrap();
+    cluster.run(Duration::from_millis(400));
+    cluster.nodes[0].disk.read_errors_percent = 100;
+    cluster.run(Duration::from_secs(30));
+    cluster.nodes[0].disk.read_errors_percent = 0;
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(last_pass(&mut cluster).damage, DamageCounts::default());
+    assert_eq!(cluster.nodes[0].is_startable, Some(true));
+}
+
+#[test]
 fn a_periodic_pass_scans_the_surface_only_after_a_bad_sector() {
     let (mut cluster, _, device) = on_small_disks(3, 1024);
     write(&mut cluster, device, 0..8);

@@ -73,6 +73,15 @@ impl Shared {
         self.repairs.clearing.suspects.contains(&segment)
     }
 
+    /// Whether one is among the free segments, which could not spare it.
+    pub(crate) fn has_free_suspect(&self) -> bool {
+        self.repairs
+            .clearing
+            .suspects
+            .iter()
+            .any(|segment| self.log.is_free(*segment))
+    }
+
     /// Whether garbage collection would spend its last free segments on this one, and probably get nothing back.
     pub(crate) fn is_poor_victim(&self, segment: u32) -> bool {
         self.is_suspect(segment)
@@ -159,7 +168,7 @@ impl Shared {
                 self.repairs.healing.pause(heal, self.now);
             }
             Role::Dead(_) => {
-                tracing::error!(disk = %self.config.disk, segment, "a segment with a bad sector is reused: the disk cannot do without it");
+                tracing::warn!(disk = %self.config.disk, segment, "a segment does not read back, and is reused: the disk cannot do without it");
             }
             Role::Quarantined if self.repairs.clearing.failed.contains_key(&heal.block) => {}
             Role::Quarantined if heal.failures < REWRITES_MAX => self.repairs.healing.pause(heal, self.now),

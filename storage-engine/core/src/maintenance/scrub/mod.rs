@@ -227,8 +227,7 @@ impl Scrub {
         let Some(pass) = self.pass.as_mut().filter(|pass| matches!(pass.step, ScrubStep::Ready)) else {
             return;
         };
-        // One segment is out of use at a time.
-        if pass.surface.is_some() && shared.is_clearing() {
+        if pass.surface.as_ref().is_some_and(|scan| scan.is_waiting(shared)) {
             pass.next = now.after(POLL_AFTER);
             return;
         }
@@ -248,8 +247,7 @@ impl Scrub {
             return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
         }
         if let Some(surface) = pass.surface.take() {
-            pass.bad_segments = surface.bad_segments;
-            pass.has_left_bad_sector = surface.end(shared);
+            pass.bad_segments = surface.end(shared);
             shared.repairs.is_surface_owed = false;
             return self.begin_round(shared, true);
         }
@@ -260,7 +258,9 @@ impl Scrub {
                     self.end(shared, Fitness::NotRewritten, stopped);
                 }
                 true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
-                false if !pass.repeats && pass.has_left_bad_sector => self.end(shared, Fitness::NotRewritten, stopped),
+                false if !pass.repeats && pass.scans_surface && shared.has_free_suspect() => {
+                    self.end(shared, Fitness::NotRewritten, stopped)
+                }
                 false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
                 _ => self.begin_round(shared, has_found),
             };

@@ -79,9 +79,8 @@ pub(super) struct Pass {
     pub(super) is_requested: bool,
     /// It includes a surface scan.
     pub(super) scans_surface: bool,
-    /// The segments in which that has met a bad sector, and whether one is still free.
+    /// The segments in which that has met a bad sector.
     pub(super) bad_segments: u64,
-    pub(super) has_left_bad_sector: bool,
     /// While they are read.
     pub(super) surface: Option<SurfaceScan>,
     pub(super) structures: Option<Structures>,
@@ -121,7 +120,6 @@ impl Pass {
             is_requested: false,
             scans_surface: false,
             bad_segments: 0,
-            has_left_bad_sector: false,
             surface: None,
             structures: None,
             unused: None,

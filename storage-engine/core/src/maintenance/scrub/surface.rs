@@ -4,32 +4,52 @@
 //! can tell that a start will succeed after any further writes. It costs the size of the disk rather than that of its data, so a pass
 //! includes it only on request, or, if nobody waits for the pass, once the drive has shown a bad sector.
 //!
-//! A segment with a read error is cleared when it is dead (`disk::repair::clear`). A free one dies at once. One that is in use is marked
+//! A segment with a bad sector is cleared when it is dead (`disk::repair::clear`). A free one dies at once. One that is in use is marked
 //! before the pass ends, after the log has left it.
+//!
+//! A sector is bad if it fails on its own both before and after a control read that succeeds. The scan waits while no control read does,
+//! or an outage of the drive would make all its segments suspects.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_format::anchor::ANCHOR_OFFSETS;
 
 use super::unused::retire_if_free;
 use crate::disk::Shared;
 use crate::event::{DiskFault, ReadRange};
+use crate::time::Timestamp;
 
 /// Of one read: 1 MiB.
 const READ_BLOCKS: u32 = 256;
+/// The places of control reads: the two anchors, and the end of the log.
+const CONTROLS: usize = 3;
+const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+
+/// What is read next.
+#[derive(Clone, Copy, Default)]
+enum Step {
+    #[default]
+    Piece,
+    /// The first block that is left, alone.
+    Block,
+    Control(usize),
+    BlockAgain,
+}
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct SurfaceScan {
     segment: u32,
-    /// Its blocks that were read, and whether the next read has failed once.
+    /// Its blocks that were read, and up to which they are read one by one.
     done: u64,
-    has_failed: bool,
-    /// The segments with a read error that were not free, or could not be spared.
+    careful_to: u64,
+    step: Step,
+    resumes: Timestamp,
+    /// The segments with a bad sector.
     suspects: Vec<u32>,
-    /// All segments with a read error.
-    pub(super) bad_segments: u64,
 }
 
 impl SurfaceScan {
@@ -43,49 +63,81 @@ impl SurfaceScan {
         blocks.start + self.done..blocks.end
     }
 
+    /// Only one segment is out of use at a time.
+    pub(super) fn is_waiting(&self, shared: &Shared) -> bool {
+        shared.now < self.resumes || shared.is_clearing()
+    }
+
     /// What to read next; `None` when all was read.
     pub(super) fn next(&self, shared: &Shared) -> Option<ReadRange> {
         let left: Range<u64> = (self.segment < shared.segments.count()).then(|| self.left(shared))?;
-        let blocks: u32 = u32::try_from(left.end - left.start).map_or(READ_BLOCKS, |all| all.min(READ_BLOCKS));
-        Some(ReadRange {
-            offset: left.start * BLOCK_BYTES,
-            length: blocks * BLOCK_SIZE,
-        })
+        let (offset, blocks): (u64, u32) = match self.step {
+            Step::Piece => {
+                let all: u32 = u32::try_from(left.end - left.start).unwrap_or(u32::MAX);
+                (left.start * BLOCK_BYTES, all.min(READ_BLOCKS))
+            }
+            Step::Block | Step::BlockAgain => (left.start * BLOCK_BYTES, 1),
+            Step::Control(number) => {
+                let last_written = || shared.log.end().map_or(ANCHOR_OFFSETS[0], |end| end - BLOCK_BYTES);
+                (ANCHOR_OFFSETS.get(number).copied().unwrap_or_else(last_written), 1)
+            }
+        };
+        let length: u32 = blocks * BLOCK_SIZE;
+        Some(ReadRange { offset, length })
     }
 
     /// Returns how many blocks the scan has advanced.
     pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> u64 {
         let left: Range<u64> = self.left(shared);
-        let mut blocks: u64 = (left.end - left.start).min(READ_BLOCKS.into());
-        if let Err(fault @ DiskFault::Os(_)) = result {
-            if !std::mem::replace(&mut self.has_failed, true) {
-                return 0;
+        let piece: u64 = (left.end - left.start).min(READ_BLOCKS.into());
+        let fault: Option<&DiskFault> = result.as_ref().err().filter(|fault| matches!(fault, DiskFault::Os(_)));
+        self.step = match (self.step, fault) {
+            (Step::Piece, None) => return self.advance(shared, piece),
+            (Step::Block | Step::BlockAgain, None) => return self.advance(shared, 1),
+            (Step::Piece, Some(_)) => {
+                self.careful_to = self.done + piece;
+                Step::Block
             }
-            let (disk, offset) = (shared.config.disk, left.start * BLOCK_BYTES);
-            tracing::warn!(%disk, offset, %fault, "a segment has a bad sector: it is overwritten before its next use");
-            shared.note_bad_sector(left.start);
-            self.bad_segments += 1;
-            if !retire_if_free(shared, self.segment) {
+            (Step::Block, Some(_)) => Step::Control(0),
+            (Step::Control(_), None) => Step::BlockAgain,
+            (Step::Control(number), Some(_)) if number + 1 < CONTROLS => Step::Control(number + 1),
+            (Step::Control(_), Some(_)) => {
+                self.resumes = shared.now.after(OUTAGE_PAUSE);
+                Step::Piece
+            }
+            (Step::BlockAgain, Some(fault)) => {
+                let (disk, offset) = (shared.config.disk, left.start * BLOCK_BYTES);
+                tracing::warn!(%disk, offset, %fault, "a segment has a bad sector: it is overwritten before its next use");
+                shared.note_bad_sector(left.start);
+                retire_if_free(shared, self.segment);
                 self.suspects.push(self.segment);
+                return self.advance(shared, left.end - left.start);
             }
-            blocks = left.end - left.start;
+        };
+        0
+    }
+
+    fn advance(&mut self, shared: &Shared, blocks: u64) -> u64 {
+        self.done += blocks;
+        if self.left(shared).is_empty() {
+            (self.segment, self.done, self.careful_to) = (self.segment + 1, 0, 0);
         }
-        (self.done, self.has_failed) = (self.done + blocks, false);
-        if left.start + blocks == left.end {
-            (self.segment, self.done) = (self.segment + 1, 0);
-        }
+        self.step = if self.done < self.careful_to {
+            Step::Block
+        } else {
+            Step::Piece
+        };
         blocks
     }
 
-    /// Returns whether a bad sector is left in a free segment that cannot be spared.
-    pub(super) fn end(self, shared: &mut Shared) -> bool {
-        let mut is_any_left: bool = false;
-        for segment in self.suspects {
+    /// Takes the suspects out of the free segments and out of the log. Returns how many there were.
+    pub(super) fn end(self, shared: &mut Shared) -> u64 {
+        for &segment in &self.suspects {
             if shared.is_suspect(segment) {
-                is_any_left |= !retire_if_free(shared, segment) && shared.log.is_free(segment);
+                retire_if_free(shared, segment);
                 shared.header_damaged(shared.config.geometry.segment_offset(segment));
             }
         }
-        is_any_left
+        self.suspects.len() as u64
     }
 }
