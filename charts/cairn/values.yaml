@@ -11,9 +11,10 @@ image:
 # Names of image pull Secrets in the release's namespace.
 imagePullSecrets: []
 
-# Settings for all pods of the chart: nodeSelector, tolerations, affinity, priorityClassName, labels, annotations,
-# serviceAccountAnnotations and env. A component's own `pod` adds to these maps, and replaces these lists. Engines and node
-# plugins are placed by `cluster.spec`, and engines take only serviceAccountAnnotations from here.
+# Settings for the chart's pods: nodeSelector, tolerations, affinity, priorityClassName, labels, annotations,
+# serviceAccountAnnotations and env. A component's own `pod` adds to these maps, and replaces these lists. Node plugins
+# take no placement or priority from here, the preflight Job only labels and annotations, and engines only
+# serviceAccountAnnotations.
 pod: {}
 
 # The kubelet's root directory. k3s: /var/lib/kubelet; k0s: /var/lib/k0s/kubelet; microk8s:

@@ -108,9 +108,10 @@ fn every_pod_takes_the_common_values_and_its_own() {
         "labels": {"team": "yes", "app.kubernetes.io/name": "other"},
         "annotations": {"note": "a: {b}\n\"c\""},
         "serviceAccountAnnotations": {"role": "storage"},
-        "env": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}],
+        "env": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}, {"name": "RUST_LOG", "value": "warn"}],
+        "priorityClassName": "usual",
     });
-    let spec: Value = json!({"members": 5, "image": null, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
+    let spec: Value = json!({"members": 5, "image": null, "nodeSelector": {"a": null}, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
     let values: String = format!("pod={common},cluster.spec={spec}");
     let own: &str = "dashboard.enabled=true,backups.pod.nodeSelector.tier=backup,backups.pod.priorityClassName=low";
     let Some(output) = template(&["--set-json", &values, "--set", own, "--set", "crds.install=false"]) else {
@@ -141,9 +142,17 @@ fn every_pod_takes_the_common_values_and_its_own() {
                 .contains(&common["env"][0]),
             "{object}"
         );
+        assert_eq!(
+            pod["containers"][0].to_string().matches("RUST_LOG").count(),
+            1,
+            "{object}"
+        );
         let (tier, toleration): (&Value, &Value) = (&pod["nodeSelector"]["tier"], &pod["tolerations"][2]);
         match object["metadata"]["name"].as_str().unwrap() {
-            "cairn-csi-node" => assert!(tier.is_null() && pod["nodeSelector"]["cairn.storage/engine"] == "true"),
+            "cairn-csi-node" => {
+                assert!(tier.is_null() && pod["nodeSelector"]["cairn.storage/engine"] == "true");
+                assert_eq!(pod["priorityClassName"], "system-node-critical");
+            }
             "cairn-backup" => assert!(tier == "backup" && pod["priorityClassName"] == "low"),
             _ => assert!(tier == "storage" && *toleration == common["tolerations"][0], "{object}"),
         }

@@ -26,8 +26,7 @@ spec:
   ttlSecondsAfterFinished: 3600
   template:
     metadata:
-      labels:
-        {{- include "cairn.labels" $this | nindent 8 }}
+      {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false

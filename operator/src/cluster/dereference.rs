@@ -59,7 +59,9 @@ impl ObservedCluster {
 
     /// Whether the cluster is known, and has no part for this pod's node. No volume can depend on its engine then.
     pub(super) fn is_outsider(&self, pod: &EnginePod) -> bool {
-        let is_its = |node: &NodeStatus| !node.gone && node.spec.as_ref().is_some_and(|spec| spec.name == pod.node);
+        let is_its = |node: &NodeStatus| {
+            (node.reachable || !node.gone) && node.spec.as_ref().is_some_and(|spec| spec.name == pod.node)
+        };
         self.cluster
             .as_ref()
             .is_some_and(|cluster| !cluster.nodes.iter().any(is_its))

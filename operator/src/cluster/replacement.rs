@@ -232,6 +232,19 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_was_given_up_is_waited_for_only_while_it_answers() {
+        for (down, waits) in [(&[][..], true), (&["b"][..], false)] {
+            let mut seen: ObservedCluster = ObservedCluster {
+                pods: vec![pod("b", "new", false)],
+                cluster: Some(cluster(1, down)),
+                ..ObservedCluster::default()
+            };
+            seen.cluster.iter_mut().for_each(|cluster| cluster.nodes[1].gone = true);
+            assert_eq!(!seen.is_outsider(&seen.pods[0]), waits);
+        }
+    }
+
+    #[test]
     fn a_replica_that_still_catches_up_does_not_count() {
         let mut cluster = cluster(3, &[]);
         if let Some(status) = cluster.volumes[0].replicas[0].status.as_mut() {

@@ -36,10 +36,11 @@ fn translate(open_api: &Value) -> Value {
         .into_iter()
         .filter_map(|word| Some((word.to_owned(), open_api.get(word)?.clone())));
     let mut schema: Value = Value::Object(shared.collect());
-    for word in ["items", "additionalProperties"] {
-        if open_api[word].is_object() {
-            schema[word] = translate(&open_api[word]);
-        }
+    if let Some(items) = open_api.get("items") {
+        schema["items"] = translate(items);
+    }
+    if let Some(values) = open_api.get("additionalProperties") {
+        schema["additionalProperties"] = or_null(translate(values));
     }
     if let Some(fields) = open_api["properties"].as_object() {
         let fields = fields

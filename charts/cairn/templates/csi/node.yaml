@@ -21,7 +21,7 @@ spec:
       # It asks the kubelet and the engine of its node, never the Kubernetes API.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: {{ (include "cairn.pod" $this | fromJson).priorityClassName | default "system-node-critical" | quote }}
+      priorityClassName: {{ (.Values.csi.node.pod).priorityClassName | default "system-node-critical" | quote }}
       {{- include "cairn.pullSecrets" . | nindent 6 }}
       # It is of no use without an engine. The operator labels the nodes that have one.
       nodeSelector: {kubernetes.io/os: linux, cairn.storage/engine: "true"}

@@ -74,7 +74,9 @@ spec:
             {{- if include "cairn.changedBlocks" . }}
             - {name: CAIRN_CHANGED_BLOCKS, value: cairn-changed-blocks.{{ .Release.Namespace }}.svc}
             {{- end }}
+            {{- if not (include "cairn.env" $this | contains "\"name\":\"RUST_LOG\"") }}
             - {name: RUST_LOG, value: {{ .Values.operator.logLevel }}}
+            {{- end }}
             {{- include "cairn.env" $this }}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
