@@ -259,7 +259,7 @@ impl Scrub {
                 }
                 true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
                 false if !pass.repeats && pass.scans_surface && shared.has_free_suspect() => {
-                    self.end(shared, Fitness::NotRewritten, stopped)
+                    self.end(shared, Fitness::NotRewritten, stopped);
                 }
                 false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
                 _ => self.begin_round(shared, has_found),
