@@ -32,7 +32,8 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::CutByRequest => 3,
         Mutation::TrimShowsBase => 16,
-        Mutation::RangeRefusalTrusted | Mutation::ScrubSkipsPages | Mutation::ScrubSkipsUnused => 17,
+        Mutation::RangeRefusalTrusted | Mutation::ScrubSkipsPages => 17,
+        Mutation::ScrubSkipsUnused => 179,
         Mutation::RemovalNotListed => 21,
         Mutation::HoldForgotten
         | Mutation::ReadsWithoutLease
