@@ -1,6 +1,7 @@
 //! The core itself: events in, effects out.
 
 mod commands;
+mod deadline;
 mod dirty;
 mod links;
 mod lost;
@@ -10,7 +11,6 @@ mod ticks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, Term};
 use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessage, RepairRefusal};
@@ -36,6 +36,7 @@ use crate::log::{LogWrite, Ticket};
 use crate::maintenance::checkpoint::{Checkpoints, Replicas};
 use crate::maintenance::collect::Collector;
 use crate::maintenance::flatten::Flattener;
+use crate::maintenance::growth::Growth;
 use crate::maintenance::lost::LostReview;
 use crate::maintenance::merge::Merger;
 use crate::maintenance::revert::Reverter;
@@ -80,6 +81,7 @@ struct Running {
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
     scrub: Scrub,
+    growth: Growth,
     verifier: Verifier,
     lost_review: LostReview,
     merger: Merger,
@@ -397,6 +399,7 @@ impl Running {
             created: BTreeMap::new(),
             hand_over: None,
             scrub: Scrub::new(config.limits.scrub, now),
+            growth: Growth::default(),
             verifier: Verifier::default(),
             lost_review: LostReview::default(),
             merger: ready.merger,
@@ -678,7 +681,10 @@ impl Running {
             return;
         }
         let Some(writing) = self.writing.remove(&io) else {
-            return self.scrub.superblocks.written(&mut self.shared, io);
+            if !self.growth.written(&mut self.shared, &mut self.scrub.superblocks, io) {
+                self.scrub.superblocks.written(&mut self.shared, io);
+            }
+            return;
         };
         self.shared.measured(Stage::Disk, writing.since);
         let Some(records) = self.shared.log.completed(io) else {
@@ -728,6 +734,9 @@ impl Running {
         if let ReadPurpose::DiscardedPages { serial } = purpose {
             return shared.discarded_read(serial, result);
         }
+        if let ReadPurpose::DeviceEnd = purpose {
+            return self.growth.read(shared, &mut self.scrub.superblocks, &result);
+        }
         let Some(number) = purpose.group() else {
             return self.scrub.superblocks.read(shared, &result);
         };
@@ -755,6 +764,7 @@ impl Running {
             | ReadPurpose::DirectRun { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Superblock
+            | ReadPurpose::DeviceEnd
             | ReadPurpose::WriteBack { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
@@ -959,36 +969,5 @@ impl Running {
             group.add_load(&mut load);
         }
         load
-    }
-
-    fn next_deadline(&self) -> Timestamp {
-        let now = self.shared.now;
-        let waiting = || {
-            self.shared
-                .waiting_gateways
-                .iter()
-                .filter_map(|number| self.gateways.get(number))
-        };
-        let gateways = waiting().filter_map(|gateway| gateway.next_deadline(now));
-        // What is due already was so since the last tick only.
-        let soon = now.after(Duration::from_nanos(1));
-        let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
-        let own = [
-            self.scrub.next_deadline(),
-            self.verifier.next_deadline(),
-            self.checkpoints.next_deadline(),
-            self.shared.discarded.next_deadline(),
-            self.merger.next_deadline(),
-            self.flattener.next_deadline(),
-            self.reverter.next_deadline(),
-            self.collector.next_deadline(),
-            self.shared.catch_up.next_deadline(),
-            self.shared.throttle.next_deadline(),
-            self.shared.background_deadline(),
-            Some(self.shared.trims.resumes),
-            self.shared.links.has_drained_for_waiters.then_some(soon),
-        ];
-        let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
-        gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)
     }
 }

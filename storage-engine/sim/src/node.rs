@@ -51,6 +51,8 @@ pub struct Node {
     pub config: CoreConfig,
     pub core: Option<Core>,
     pub disk: SimDisk,
+    /// Whether its disk has them, and so decides the geometry.
+    pub has_superblocks: bool,
     pub clock: Clock,
     pub inbox: Vec<Event>,
     /// Counts starts, so that what belongs to an earlier life is told apart.
@@ -101,6 +103,7 @@ impl Node {
             config,
             core: None,
             disk,
+            has_superblocks: false,
             clock,
             inbox: Vec::new(),
             life: 0,

@@ -137,6 +137,8 @@ pub(crate) enum ReadPurpose {
     Scrub { group: GroupId, serial: u64 },
     /// A copy of the superblock, to find damage.
     Superblock,
+    /// The last block of a device that is said to have grown.
+    DeviceEnd,
     /// A stretch of a segment that is being emptied.
     Collect(CollectionRead),
     /// A leaf of a map that is evicted.
@@ -217,7 +219,11 @@ impl ReadPurpose {
     /// Whose blocks it is about; `None` for those of all groups.
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
-            Self::Collect(_) | Self::DiscardedPages { .. } | Self::Superblock | Self::WriteBack { .. } => return None,
+            Self::Collect(_)
+            | Self::DiscardedPages { .. }
+            | Self::Superblock
+            | Self::DeviceEnd
+            | Self::WriteBack { .. } => return None,
             Self::Page(page) => page.group(),
             Self::Lookup { lookup, .. } => lookup.page.group(),
             Self::BlockRead { group, .. }

@@ -262,6 +262,8 @@ pub enum Command {
     SetZone(BTreeSet<NodeId>),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
+    /// The device has so many bytes now. Replies once both superblocks say so; the space is free a checkpoint later.
+    Grow(u64),
     /// The state of every local group.
     Inspect,
     /// The state of those of these groups that are here.

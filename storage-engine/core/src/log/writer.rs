@@ -159,6 +159,11 @@ impl LogWriter {
         self
     }
 
+    /// The disk has more segments. None of them is free yet.
+    pub(crate) const fn grow(&mut self, geometry: Geometry) {
+        self.geometry = geometry;
+    }
+
     /// Makes frames longer on a disk with slow flushes, which would otherwise spend most of its time on them.
     pub(crate) fn fit_frames_to(&mut self, bytes: u64) {
         let blocks: u32 = u32::try_from(bytes / BLOCK_BYTES).unwrap_or(u32::MAX);

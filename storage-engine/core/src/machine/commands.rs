@@ -114,6 +114,9 @@ impl Running {
             Command::Attach { spec, handing } => self.hand(id, spec, handing),
             Command::HandOver => self.begin_hand_over(id),
             Command::SetMapMemory(bytes) => self.set_map_memory(id, bytes),
+            Command::Grow(bytes) => self
+                .growth
+                .begin(&mut self.shared, &mut self.scrub.superblocks, id, bytes),
             Command::Digest(group) => self.digest(id, group),
             _ => self.disk_command(id, &command),
         }

@@ -3,6 +3,7 @@
 pub(crate) mod checkpoint;
 pub(crate) mod collect;
 pub(crate) mod flatten;
+pub(crate) mod growth;
 pub(crate) mod lost;
 pub(crate) mod merge;
 pub(crate) mod revert;

@@ -99,7 +99,7 @@ impl Cluster {
                     uses: Vec::new(),
                     ..counts
                 }),
-                recount(disk, &self.nodes[number].config.geometry, &table),
+                recount(disk, &self.nodes[number].geometry(), &table),
                 "[checkpoint] node {number} stores other counts than its pages have"
             );
         }
@@ -108,7 +108,14 @@ impl Cluster {
 
 /// The sums over a table's pages; `None` if one of them is not there.
 fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts> {
-    let mut live_blocks: Vec<u32> = vec![0; geometry.segment_count as usize];
+    // The disk may have grown since the table was made.
+    let segments: usize = table
+        .counts
+        .as_ref()?
+        .live_blocks
+        .len()
+        .min(geometry.segment_count as usize);
+    let mut live_blocks: Vec<u32> = vec![0; segments];
     let mut slots: BTreeMap<(GroupId, u64, u64), u64> = BTreeMap::new();
     let read = |chunk: &DirectoryChunk| disk.read(chunk.block * BLOCK_BYTES, chunk.blocks * BLOCK_SIZE).ok();
     let leaves: BTreeMap<LeafKey, StoredLeaf> = match &table.directory {

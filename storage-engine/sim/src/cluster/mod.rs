@@ -10,6 +10,7 @@ mod control;
 mod export;
 mod links;
 mod secrets;
+mod superblocks;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -23,7 +24,7 @@ use cairn_core::LeaseStatus;
 use cairn_core::config::{CoreConfig, Limits, Timing};
 use cairn_core::event::{Command, Damage, DeviceId, DiskFault, Effect, Event, IoId, RecoverySummary, Report};
 use cairn_format::peer::{PeerMessage, RaftKind};
-use cairn_format::superblock::Geometry;
+use cairn_format::superblock::{Geometry, Superblock};
 use cairn_format::{chunk, frame};
 
 use crate::disk::SimDisk;
@@ -301,10 +302,13 @@ impl Cluster {
         let now = self.now;
         let node = &mut self.nodes[number];
         assert!(!node.is_running(), "node {number} runs already");
+        let superblock: Option<Superblock> = node.has_superblocks.then(|| superblocks::read(&node.disk));
+        node.config.geometry = superblock.map_or(node.config.geometry, |own| own.geometry);
         // A restarted engine draws a new seed; this one stays a function of the run's.
         let mut config = node.config.clone();
         config.seed = config.seed.wrapping_add(node.life);
         let mut core = self.setup.mutant.core(config);
+        superblock.into_iter().for_each(|own| core.scrub_superblock(own));
         let mut effects = Vec::new();
         core.start(node.clock.read(now), &mut effects);
         node.core = Some(core);
@@ -625,7 +629,7 @@ impl Cluster {
 
     /// Takes notice of writes that faults may wait for.
     fn watch_write(&mut self, node: usize, io: IoId, offset: u64, buffers: &[Bytes]) {
-        let geometry = &self.nodes[node].config.geometry;
+        let geometry: Geometry = self.nodes[node].geometry();
         let segment = geometry.segment_of(offset);
         let is_first = segment.is_some_and(|segment| geometry.segment_offset(segment) == offset);
         if let Some(segment) = segment.filter(|_| is_first) {

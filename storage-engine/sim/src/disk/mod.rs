@@ -176,6 +176,11 @@ impl SimDisk {
         formatted
     }
 
+    /// The device's size.
+    pub const fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
     /// The device gets larger.
     pub fn grow(&mut self, size_bytes: u64) {
         self.size_bytes = size_bytes;

@@ -22,6 +22,7 @@ mod collection_damage;
 mod cut;
 mod damage;
 mod determinism;
+mod disk_growth;
 mod encryption;
 mod export;
 mod failover;

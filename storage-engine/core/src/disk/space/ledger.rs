@@ -144,6 +144,15 @@ impl Ledger {
 }
 
 impl Shared {
+    /// The disk has another geometry. All reservations stay.
+    pub(crate) fn renew_limits(&mut self) {
+        let (new, ledger): (Ledger, &mut Ledger) = (Ledger::new(&self.config), &mut self.ledger);
+        (ledger.capacity_blocks, ledger.margin_blocks) = (new.capacity_blocks, new.margin_blocks);
+        (ledger.allowance_bytes, ledger.reserve) = (new.allowance_bytes, new.reserve);
+        (ledger.needed, ledger.low) = (new.needed, new.low);
+        self.fund_checkpoint(self.ledger.checkpoint, self.ledger.checkpoint_max);
+    }
+
     /// Sets `segments` aside for the checkpoint in progress, or else the next one. One that begins a segment would take `segments_max`.
     pub(crate) fn fund_checkpoint(&mut self, segments: usize, segments_max: usize) {
         let ledger: &mut Ledger = &mut self.ledger;

@@ -47,6 +47,10 @@ impl LiveBlocks {
         }
     }
 
+    pub(super) fn grow(&mut self, blocks: u64) {
+        self.words.resize(word_of(blocks) + 1, 0);
+    }
+
     pub(super) fn set(&mut self, run: DiskRun) {
         run.blocks()
             .for_each(|block| self.words[word_of(block)] |= mask_of(block));

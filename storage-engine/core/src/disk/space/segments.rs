@@ -56,6 +56,13 @@ struct Segment {
 }
 
 impl Segment {
+    const UNUSED: Self = Self {
+        role: Role::Free,
+        epoch: 0,
+        live_blocks: 0,
+        filled: 0,
+    };
+
     fn is_without_life(&self) -> bool {
         matches!(self.role, Role::Data | Role::Cold) && self.live_blocks == 0
     }
@@ -80,21 +87,26 @@ pub(crate) struct Segments {
 impl Segments {
     /// Segments of which nothing is used.
     pub(crate) fn new(geometry: Geometry) -> Self {
-        let unused = Segment {
-            role: Role::Free,
-            epoch: 0,
-            live_blocks: 0,
-            filled: 0,
-        };
         Self {
             geometry,
-            segments: vec![unused; geometry.segment_count as usize],
+            segments: vec![Segment::UNUSED; geometry.segment_count as usize],
             live_blocks: 0,
             without_life: BTreeSet::new(),
             dead: BTreeSet::new(),
             quarantined: BTreeSet::new(),
             filled: [0; 3],
             live: None,
+        }
+    }
+
+    /// The disk has more segments. They count as used until a checkpoint frees them, since a start looks for the log only in free ones.
+    pub(crate) fn grow(&mut self, geometry: Geometry) {
+        let added: Range<u32> = self.count()..geometry.segment_count;
+        self.geometry = geometry;
+        self.segments.resize(geometry.segment_count as usize, Segment::UNUSED);
+        added.for_each(|segment| self.set_role(segment, Role::Data));
+        if let Some(live) = &mut self.live {
+            live.grow(geometry.end() / BLOCK_BYTES);
         }
     }
 

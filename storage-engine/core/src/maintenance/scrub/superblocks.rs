@@ -56,6 +56,16 @@ impl SuperblockScrub {
         !self.left.is_empty()
     }
 
+    /// Gives the superblock to somebody who may replace it, unless a check is under way. None begins until [`Self::resume`].
+    pub(crate) fn suspend(&mut self) -> Option<Superblock> {
+        let is_idle: bool = !self.is_busy();
+        self.superblock.take_if(|_| is_idle)
+    }
+
+    pub(crate) const fn resume(&mut self, superblock: Superblock) {
+        self.superblock = Some(superblock);
+    }
+
     pub(crate) fn tick(&mut self, shared: &mut Shared) {
         if shared.now >= self.due {
             self.begin(shared);

@@ -1,0 +1,40 @@
+//! When a running core must next be polled, if no event comes before.
+
+use std::time::Duration;
+
+use super::Running;
+use crate::gateway::Gateway;
+use crate::time::Timestamp;
+
+impl Running {
+    pub(super) fn next_deadline(&self) -> Timestamp {
+        let now = self.shared.now;
+        let waiting = || {
+            self.shared
+                .waiting_gateways
+                .iter()
+                .filter_map(|number| self.gateways.get(number))
+        };
+        let gateways = waiting().filter_map(|gateway| gateway.next_deadline(now));
+        // What is due already was so since the last tick only.
+        let soon = now.after(Duration::from_nanos(1));
+        let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
+        let own = [
+            self.scrub.next_deadline(),
+            self.verifier.next_deadline(),
+            self.checkpoints.next_deadline(),
+            self.shared.discarded.next_deadline(),
+            self.merger.next_deadline(),
+            self.flattener.next_deadline(),
+            self.reverter.next_deadline(),
+            self.collector.next_deadline(),
+            self.shared.catch_up.next_deadline(),
+            self.shared.throttle.next_deadline(),
+            self.shared.background_deadline(),
+            Some(self.shared.trims.resumes),
+            self.shared.links.has_drained_for_waiters.then_some(soon),
+        ];
+        let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
+        gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)
+    }
+}

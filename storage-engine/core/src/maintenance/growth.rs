@@ -1,0 +1,114 @@
+//! Extends a running disk over what its device has grown by.
+//!
+//! The core writes the superblocks itself, because it also scrubs them: that check is suspended meanwhile, or it could write an old copy
+//! over a new one. The steps, each durable before the next:
+//! 1. Read the block at the new end. If that fails, the device is not that large, and nothing has changed.
+//! 2. Write the second copy there. A start still finds the first copy, with the old size.
+//! 3. Write the first copy. If it is torn, a start finds the second at the device's end.
+//! 4. Take the new segments in as a start on a grown disk does: as used, without live blocks. The next checkpoint frees them.
+//!
+//! So nothing is written to a new segment until both copies name it, and a durable checkpoint lists it as free. The first new segment
+//! contains the old second copy, which nothing reads or writes after step 3.
+
+use bytes::Bytes;
+use cairn_api::units::BLOCK_SIZE;
+use cairn_format::superblock::{Geometry, Superblock, second_copy_offset};
+
+use super::scrub::superblocks::SuperblockScrub;
+use crate::disk::{ReadPurpose, Shared};
+use crate::event::{CommandError, CommandId, CommandReply, DiskFault, Effect, IoId};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Probe,
+    SecondCopy(IoId),
+    FirstCopy(IoId),
+}
+
+struct Attempt {
+    command: CommandId,
+    before: Superblock,
+    grown: Superblock,
+    step: Step,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Growth(Option<Attempt>);
+
+impl Growth {
+    pub(crate) fn begin(
+        &mut self,
+        shared: &mut Shared,
+        scrub: &mut SuperblockScrub,
+        command: CommandId,
+        device_bytes: u64,
+    ) {
+        let Some(before) = scrub.suspend() else {
+            return refuse(
+                shared,
+                command,
+                "its superblocks are being checked or written".to_owned(),
+            );
+        };
+        let Some(grown) = before.grown(device_bytes) else {
+            scrub.resume(before);
+            return match before.device_size == device_bytes {
+                true => shared.end_command(command, Ok(CommandReply::Done)),
+                false => refuse(shared, command, format!("it cannot have {device_bytes} bytes")),
+            };
+        };
+        shared.read(second_copy_offset(device_bytes), BLOCK_SIZE, ReadPurpose::DeviceEnd);
+        self.0 = Some(Attempt {
+            command,
+            before,
+            grown,
+            step: Step::Probe,
+        });
+    }
+
+    pub(crate) fn read(&mut self, shared: &mut Shared, scrub: &mut SuperblockScrub, result: &Result<Bytes, DiskFault>) {
+        let Some(mut attempt) = self.0.take() else { return };
+        if let Err(fault) = result {
+            scrub.resume(attempt.before);
+            return refuse(shared, attempt.command, format!("its new end cannot be read: {fault}"));
+        }
+        attempt.step = Step::SecondCopy(attempt.write(shared, second_copy_offset(attempt.grown.device_size)));
+        self.0 = Some(attempt);
+    }
+
+    /// A write has ended well. Returns whether it was one of these.
+    pub(crate) fn written(&mut self, shared: &mut Shared, scrub: &mut SuperblockScrub, io: IoId) -> bool {
+        if let Some(attempt) = self.0.as_mut().filter(|own| own.step == Step::SecondCopy(io)) {
+            attempt.step = Step::FirstCopy(attempt.write(shared, 0));
+            return true;
+        }
+        let Some(attempt) = self.0.take_if(|own| own.step == Step::FirstCopy(io)) else {
+            return false;
+        };
+        scrub.resume(attempt.grown);
+        take_segments(shared, attempt.grown.geometry);
+        shared.end_command(attempt.command, Ok(CommandReply::Done));
+        true
+    }
+}
+
+impl Attempt {
+    fn write(&self, shared: &mut Shared, offset: u64) -> IoId {
+        let (io, buffers): (IoId, Vec<Bytes>) = (shared.io.next(), vec![self.grown.encode()]);
+        shared.effects.push(Effect::Write { io, offset, buffers });
+        io
+    }
+}
+
+fn refuse(shared: &mut Shared, command: CommandId, reason: String) {
+    shared.end_command(command, Err(CommandError::Refused(reason)));
+}
+
+fn take_segments(shared: &mut Shared, geometry: Geometry) {
+    shared.config.geometry = geometry;
+    shared.log.grow(geometry);
+    shared.segments.grow(geometry);
+    shared.renew_limits();
+    shared.checkpointed.request();
+}
