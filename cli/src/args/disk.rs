@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use cairn_api::directory::Amount;
 use cairn_api::units::ByteSize;
 use clap::{Args, Subcommand};
 
@@ -38,13 +39,14 @@ pub enum DiskCommand {
   cairn disk devices node-b
   cairn disk devices -o json | jq -r '.devices[] | select(.usable) | .path'")]
     Devices(DevicesArgs),
-    /// Add a device to a running engine, permanently
+    /// Add a device or a directory to a running engine, permanently
     ///
     /// An empty device is formatted. A device that contains data or is in use is refused. The engine remembers the
     /// disk, so it needs no section in the configuration, and finds it after a restart even if its device name changes.
-    /// The command is idempotent.
+    /// The command is idempotent. In a directory, it allocates the file cairn.disk, or enlarges it online.
     #[command(after_help = "Examples:
   cairn disk add node-b:/dev/sdb
+  cairn disk add node-b:/mnt/data/cairn --size 50%
   cairn disk add node-b:/dev/disk/by-id/nvme-Fast_1234 --pool fast")]
     Add(AddDiskArgs),
     /// List the pools, with their capacity and the largest volume that fits now
@@ -141,9 +143,15 @@ pub struct DevicesArgs {
 /// Arguments of `cairn disk add`.
 #[derive(Args, Debug, Clone)]
 pub struct AddDiskArgs {
-    /// The node, a colon, and any path of the device
+    /// The node, a colon, and any path of the device, or with --size a directory
     #[arg(value_name = "NODE:PATH", value_parser = parse_place)]
     pub place: (String, String),
+    /// The size of a disk in a directory, such as 100GiB, or a share of the filesystem, such as 50%
+    #[arg(long, conflicts_with = "regions")]
+    pub size: Option<Amount>,
+    /// What must stay free in the directory's filesystem, as a size or a share [default: 20%]
+    #[arg(long, value_name = "SIZE", requires = "size")]
+    pub reserve: Option<Amount>,
     /// Divide an empty device into 1 to 8 regions, each with its own thread; a volume's data must fit in one region
     /// [default: more than 1 only for fast devices of 3 TiB or more]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]

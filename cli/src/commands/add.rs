@@ -12,7 +12,7 @@ pub(crate) async fn add(context: &Context, args: &AddArgs) -> Result<(), CliErro
     let cluster = context.cluster().await?;
     let mut added = Vec::with_capacity(args.newcomers.len());
     for address in &args.newcomers {
-        added.push(joining::tell(&context.engines, &cluster, address).await?);
+        added.push(joining::tell(&context.engines, &cluster, address, &[]).await?);
     }
     let cluster = joining::wait(&context.engines, &added).await?;
     context.output.show(&AddedView {

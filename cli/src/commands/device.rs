@@ -49,6 +49,11 @@ pub(crate) async fn add(context: &Context, args: &AddDiskArgs) -> Result<(), Cli
     let engine = find(context, node).await?;
     let request = control::AddDiskRequest {
         regions: args.regions.unwrap_or(0).into(),
+        directory: args.size.map(|size| control::DirectoryDisk {
+            size: Some(size.into()),
+            reserve: args.reserve.map(Into::into),
+            create_directory: false,
+        }),
         path: path.clone(),
         pool: args.pool.clone(),
         ..control::AddDiskRequest::default()

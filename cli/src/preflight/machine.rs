@@ -80,7 +80,8 @@ fn drivers(read: Files<'_>) -> Check {
     if is_loaded("nbd") {
         found("nbd is loaded")
     } else if has("nbd") {
-        found("nbd is not loaded").warn_if(true, "modprobe nbd && echo nbd > /etc/modules-load.d/cairn.conf")
+        found("nbd is not loaded; the CSI driver tries to load it")
+            .warn_if(true, "modprobe nbd && echo nbd > /etc/modules-load.d/cairn.conf")
     } else if is_loaded("ublk-control") {
         found("ublk is loaded, nbd is missing")
     } else if has("fuse") && has("loop") {

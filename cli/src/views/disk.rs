@@ -208,7 +208,7 @@ impl View for DiskListView {
             return table;
         }
         table
-            + "\n\nTo use all of a device that has grown, drain its node and restart the engine. If the disk does not grow then, the engine's log says why; one with regions must be removed, formatted and added."
+            + "\n\nA disk grows with its device within seconds. If it does not, the engine's log says why; one with regions must be removed, formatted and added."
     }
 }
 

@@ -61,7 +61,7 @@ async fn rejoin(context: &Context, seen: &ObservedCluster) {
         let engines = context
             .certificates
             .engines(vec![address.to_owned()], REJOINING_TIME_MAX);
-        match joining::rejoin(&engines, id, address).await {
+        match joining::rejoin(&engines, id, address, &[]).await {
             Ok(()) => tracing::info!(address, "a reinstalled node has taken its identity from its disks"),
             Err(refusal) => tracing::debug!(address, ?refusal, "an engine does not rejoin"),
         }
@@ -82,7 +82,7 @@ async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) 
             // One that is refused must not hold up those behind it.
             let mut refusal = Ok(());
             for address in addresses {
-                let told = joining::tell(&engines, cluster, address).await;
+                let told = joining::tell(&engines, cluster, address, &[]).await;
                 refusal = refusal.and(told.map(|_| ()));
             }
             refusal

@@ -40,7 +40,7 @@ pub(super) async fn readmit(context: &Context, seen: &ObservedNodes, health: &He
 }
 
 async fn add(engines: &Engines, address: &str) -> Result<(), Failure> {
-    joining::tell(engines, &joining::nodes(engines).await?, address)
+    joining::tell(engines, &joining::nodes(engines).await?, address, &[])
         .await
         .map(drop)
 }

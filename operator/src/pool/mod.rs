@@ -119,6 +119,7 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
             pool: name.to_owned(),
             unnamed: !claim.named,
             change_pool: false,
+            directory: None,
             regions: regions.unwrap_or(0).unsigned_abs(),
         };
         let engines = context.certificates.engines(Vec::new(), CLAIM_TIME_MAX);

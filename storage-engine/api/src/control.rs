@@ -25,3 +25,23 @@ impl Volume {
         self.attached().iter().any(|own| own == name)
     }
 }
+
+impl From<crate::directory::Amount> for SpaceAmount {
+    fn from(amount: crate::directory::Amount) -> Self {
+        let amount: space_amount::Amount = match amount {
+            crate::directory::Amount::Bytes(bytes) => space_amount::Amount::Bytes(bytes),
+            crate::directory::Amount::Percent(percent) => space_amount::Amount::Percent(percent),
+        };
+        Self { amount: Some(amount) }
+    }
+}
+
+impl SpaceAmount {
+    /// What it says, if anything.
+    pub fn get(self) -> Option<crate::directory::Amount> {
+        Some(match self.amount? {
+            space_amount::Amount::Bytes(bytes) => crate::directory::Amount::Bytes(bytes),
+            space_amount::Amount::Percent(percent) => crate::directory::Amount::Percent(percent),
+        })
+    }
+}

@@ -7,6 +7,7 @@ pub mod claims;
 pub mod client;
 #[cfg(feature = "grpc")]
 pub mod control;
+pub mod directory;
 pub mod freeze;
 pub mod history;
 pub mod ids;
@@ -16,3 +17,4 @@ pub mod limits;
 pub mod quota;
 pub mod reserved;
 pub mod units;
+pub mod volume_device;

@@ -84,6 +84,11 @@ impl fmt::Display for ByteSize {
     }
 }
 
+/// Whether a device exceeds the disk on it by more than a hundredth. Less may be another layer's metadata at its end.
+pub const fn has_grown(disk_size: u64, device_size: u64) -> bool {
+    device_size > disk_size + disk_size / 100
+}
+
 /// Units of times, each with its milliseconds. The first that fits counts.
 const TIME_UNITS: [(&str, u64); 5] = [
     ("ms", 1),

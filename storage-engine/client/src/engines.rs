@@ -504,7 +504,7 @@ mod tests {
         let engines = Engines::new(Vec::new(), Duration::ZERO);
         travels(crate::bootstrap::found(&engines, None));
         travels(crate::joining::cluster(&engines));
-        travels(crate::joining::tell(&engines, &ClusterStatus::default(), ""));
+        travels(crate::joining::tell(&engines, &ClusterStatus::default(), "", &[]));
         travels(crate::joining::wait(&engines, &[]));
     }
 }

@@ -40,10 +40,16 @@ pub async fn status(engines: &Engines, request: control::GetClusterRequest) -> R
 }
 
 /// Makes the engine at `address` a member of `cluster`; one that is a member already stays one. Returns what it says of itself.
+/// If it was reinstalled, it also looks for its disks in `directories`.
 ///
 /// # Errors
 /// If it does not answer, belongs to another cluster, or refuses.
-pub async fn tell(engines: &Engines, cluster: &control::ClusterStatus, address: &str) -> Result<NodeInfo, Failure> {
+pub async fn tell(
+    engines: &Engines,
+    cluster: &control::ClusterStatus,
+    address: &str,
+    directories: &[String],
+) -> Result<NodeInfo, Failure> {
     let node = engines
         .ask(address, "cannot identify the new engine", async |client| {
             client
@@ -66,6 +72,7 @@ pub async fn tell(engines: &Engines, cluster: &control::ClusterStatus, address: 
     let request = control::JoinClusterRequest {
         cluster_id: cluster.cluster_id.clone(),
         addresses: specs.map(|spec| spec.control_address.clone()).collect(),
+        directories: directories.to_vec(),
     };
     let doing = format!("{} could not be added to cluster '{}'", node.name, cluster.cluster_name);
     engines
@@ -80,10 +87,11 @@ pub async fn tell(engines: &Engines, cluster: &control::ClusterStatus, address: 
 ///
 /// # Errors
 /// If its devices are not the disks of one node of that cluster, or it does not answer.
-pub async fn rejoin(engines: &Engines, cluster_id: &str, address: &str) -> Result<(), Failure> {
+pub async fn rejoin(engines: &Engines, cluster_id: &str, address: &str, directories: &[String]) -> Result<(), Failure> {
     let request = control::JoinClusterRequest {
         cluster_id: cluster_id.to_owned(),
         addresses: Vec::new(),
+        directories: directories.to_vec(),
     };
     engines
         .ask(address, "the engine cannot rejoin its cluster", async move |client| {

@@ -79,6 +79,8 @@ pub struct KernelDevice {
     pub backing: Option<String>,
     /// Names of its partitions.
     pub partitions: Vec<String>,
+    /// Of a partition: the `major:minor` and the folder of each other partition of its disk.
+    pub siblings: Vec<(String, PathBuf)>,
     /// The loop device that stands on it: pods get devices so.
     pub loop_on_it: Option<String>,
     /// Which of the devices that stand there is this: another one of the same name has another number. Since Linux 5.15.
@@ -136,7 +138,15 @@ pub fn list(places: &Places) -> std::io::Result<Vec<KernelDevice>> {
             .collect();
         whole.partitions = partitions.iter().map(|part| part.name.clone()).collect();
         found.push(whole);
-        found.extend(partitions);
+        found.extend(partitions.iter().map(|part| {
+            let others = partitions.iter().filter(|other| other.name != part.name);
+            KernelDevice {
+                siblings: others
+                    .map(|other| (other.number.clone(), other.folder.clone()))
+                    .collect(),
+                ..part.clone()
+            }
+        }));
     }
     Ok(found)
 }
@@ -230,6 +240,7 @@ fn known(name: &str, folder: &Path, whole: Option<&KernelDevice>) -> KernelDevic
         ),
         backing,
         partitions: Vec::new(),
+        siblings: Vec::new(),
         loop_on_it: None,
         sequence: whole.map_or_else(|| of("diskseq"), |whole| whole.sequence.clone()),
         // A blank partition is not free: systems with A/B updates keep one for their next version.

@@ -264,7 +264,7 @@ fn assemble(
     fatal: mpsc::Sender<String>,
 ) -> Result<(Arc<Engine>, Events), DaemonError> {
     let disks = DiskSet::inspect(backend, &config.disks);
-    memory::open(&config.data_dir, &disks).map_err(|source| IdentityError::File {
+    memory::open(&config.data_dir, config.disk_defaults, &disks).map_err(|source| IdentityError::File {
         path: config.data_dir.join("disks.toml"),
         source,
     })?;
@@ -321,7 +321,7 @@ fn assemble(
 
 /// An engine that has no disk to serve with gets a small file for that.
 fn open_gateway(config: &Config, disks: &DiskSet) -> Result<(), DaemonError> {
-    gateway::open(&config.data_dir, disks).map_err(|error| DaemonError::NoDisk(error.to_string()))
+    gateway::open(&config.data_dir, config.disk_defaults, disks).map_err(|error| DaemonError::NoDisk(error.to_string()))
 }
 
 /// Whether the file that this engine served with before it had disks is still needed: a cluster that began without any has its meta

@@ -10,7 +10,7 @@
 
 use bytes::{BufMut, Bytes};
 use cairn_api::ids::{ClusterId, DiskId, NodeId, REGIONS_MAX};
-use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, has_grown};
 
 use crate::error::FormatError;
 use crate::sealed_block;
@@ -44,11 +44,6 @@ const SEGMENT_COUNT_WANTED: u64 = 64;
 
 /// A disk with the short segments of a small one does not grow beyond so many, since each is read at a start.
 const SHORT_SEGMENTS_MAX: u32 = 1 << 16;
-
-/// Whether a device exceeds the disk on it by more than a hundredth. Less may be another layer's metadata at its end.
-pub const fn has_grown(disk_size: u64, device_size: u64) -> bool {
-    device_size > disk_size + disk_size / 100
-}
 
 /// The segment for a device of `device_size` bytes: 64 MiB from 4 GiB on, and down to 2 MiB below.
 pub const fn segment_size_for(device_size: u64) -> u64 {

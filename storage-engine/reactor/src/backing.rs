@@ -48,6 +48,20 @@ pub(crate) fn overwrite_in_place(file: &File) {
     }
 }
 
+/// Whether any process has the file open for writing, as a tool that copies it has. `false` if the filesystem cannot tell.
+pub fn is_being_written(path: &Path) -> bool {
+    /// `fcntl(2)`; the same on all architectures that Cairn runs on.
+    const F_SETSIG: libc::c_int = 10;
+    let Ok(file) = File::open(path) else { return false };
+    // SAFETY: the descriptor is open, and both commands take an integer. The lease ends with `file`. A writer that comes before that
+    // causes a signal, which is first changed to one that is ignored by default.
+    let is_refused: bool = unsafe {
+        libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) != 0
+    };
+    is_refused && nix::errno::Errno::last() == nix::errno::Errno::EAGAIN
+}
+
 /// Why writes to a formatted disk may need space from what it lies on, if that is known: "a file on ZFS, with copy-on-write".
 pub fn needs_space(path: &Path) -> Option<String> {
     let metadata: Metadata = fs::metadata(path).ok()?;

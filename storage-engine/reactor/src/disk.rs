@@ -1,9 +1,11 @@
 //! A disk outside the ring: opening and locking it, its superblock, its size, and formatting. All of it is synchronous.
 
+mod growth;
+
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,8 +13,8 @@ use cairn_api::ids::{ClusterId, DiskId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, ByteSize};
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock, segment_size_for};
-use nix::sys::statvfs::{Statvfs, fstatvfs};
 
+pub use self::growth::{SPARE_BYTES, prepare_growth};
 use crate::aligned::AlignedBuffer;
 use crate::disk_lock::open_exclusively;
 use crate::error::DiskError;
@@ -20,8 +22,6 @@ use crate::{backing, extents, recognise, regions};
 
 /// Zeros are written in pieces of this size: large enough for full bandwidth, small enough for a smooth progress bar.
 const ZERO_BYTES: usize = 4 << 20;
-/// What a file that grows leaves free in its filesystem.
-const SPARE_BYTES: u64 = 64 << 20;
 
 /// An open disk that no other process can open for as long as this lives.
 #[derive(Debug)]
@@ -233,7 +233,7 @@ pub fn check_regions(path: &Path, size_bytes: u64, regions: u8) -> Result<(), Di
 }
 
 /// Makes the name of a new file durable.
-fn sync_directory_of(path: &Path) -> io::Result<()> {
+pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     let directory: Option<&Path> = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
@@ -327,50 +327,6 @@ impl Disk {
         superblock.node = owner.node;
         superblock.generation += 1;
         self.write_superblock(superblock)
-    }
-
-    /// Takes in what its device has grown by, durably, if it can ([`Superblock::grown`]). No reactor may run on it.
-    pub fn grow(&mut self) -> Result<(), DiskError> {
-        if !superblock::has_grown(self.superblock.device_size, self.size_bytes) {
-            return Ok(());
-        }
-        let grown: Superblock = self.superblock.grown(self.size_bytes).ok_or_else(|| DiskError::Size {
-            path: self.path.clone(),
-            reason: format!(
-                "it was not laid out for {}: empty it, and format it again",
-                ByteSize(self.size_bytes)
-            ),
-        })?;
-        if !is_block_device(&self.path, &self.file)? {
-            self.check_room(grown.device_size)?;
-            reserve(&self.path, &self.file, self.superblock.device_size..grown.device_size)?;
-        }
-        // The second copy comes first. While the first is torn, it is looked for at the device's new end.
-        self.write_copies(grown, [superblock::second_copy_offset(grown.device_size), 0])
-    }
-
-    /// A reservation that fails keeps what it has got, and would leave the filesystem full.
-    fn check_room(&self, size_bytes: u64) -> Result<(), DiskError> {
-        let measure = || -> io::Result<(u64, u64)> {
-            let space: Statvfs = fstatvfs(&self.file)?;
-            Ok((
-                self.file.metadata()?.blocks() * 512,
-                space.blocks_available() * space.fragment_size(),
-            ))
-        };
-        let (allocated, free): (u64, u64) = measure().map_err(|source| self.io("measuring its filesystem", source))?;
-        let missing: u64 = size_bytes.saturating_sub(allocated);
-        if missing == 0 || missing + SPARE_BYTES <= free {
-            return Ok(());
-        }
-        Err(DiskError::Size {
-            path: self.path.clone(),
-            reason: format!(
-                "it needs {} more, and its filesystem has {} free: free up space, or shorten the file",
-                ByteSize(missing + SPARE_BYTES),
-                ByteSize(free)
-            ),
-        })
     }
 
     /// Writes both anchors of a disk without a checkpoint, durably.

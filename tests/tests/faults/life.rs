@@ -18,15 +18,15 @@ fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
     }
 }
 
-fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
+pub(crate) fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
     Ok(stalls::ok(|| cluster.cairn().args(words.split(' ')).args(["--timeout", "60s"]))?.stdout)
 }
 
-fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<()> {
+pub(crate) fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<()> {
     stalls::refused(expected, || cluster.cairn().args(words.split(' '))).map(drop)
 }
 
-fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
+pub(crate) fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
     wait::until(words, PATIENCE, || {
         let said: String = cluster.cairn().args(words.split(' ')).run()?.stdout;
         ensure!(!said.is_empty() && holds(&said), "{said}");
@@ -123,7 +123,10 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         refused(cluster, &format!("disk move {second} --pool default"), "volume 'f'")?;
         cairn(cluster, "volume delete f")?;
         File::options().write(true).open(&path)?.set_len(1 << 30)?;
-        until_said(cluster, "disk list", |said| said.contains("device grown to 1 GiB"))?;
+        until_said(cluster, "disk list", |said| {
+            said.lines()
+                .any(|line| line.contains("second.disk") && line.contains("1 GiB") && !line.contains("grown"))
+        })?;
         cairn(cluster, &format!("disk remove {second}"))?;
         until_said(cluster, "disk list", |said| !said.contains("second.disk"))?;
         refused(cluster, &format!("disk add {second}"), "was removed")?;
@@ -143,7 +146,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
 }
 
 #[test]
-fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
+fn full_disks_grow_in_place_online_and_at_a_start() -> Result<()> {
     const MIB: u32 = 1 << 20;
     let small = ClusterOptions {
         disk_bytes: 130 << 20,
@@ -159,13 +162,17 @@ fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
         ensure!(fitted < 130, "{fitted} MiB fitted");
         drop(client);
         let (disk, path): (String, PathBuf) = (cluster.disk_id(0)?, cluster.dir().join("a.disk"));
-        File::options().write(true).open(path)?.set_len(512 << 20)?;
-        for _ in 0..2 {
-            cluster.engines[0].kill()?;
-            cluster.start_engines()?;
-            cluster.wait_ready()?;
+        for (size_mib, is_online) in [(400_u64, true), (512, false)] {
+            if !is_online {
+                cluster.engines[0].kill()?;
+            }
+            File::options().write(true).open(&path)?.set_len(size_mib << 20)?;
+            if !is_online {
+                cluster.start_engines()?;
+                cluster.wait_ready()?;
+            }
             until_said(cluster, "disk list", |said| {
-                said.contains("512 MiB") && said.contains(&disk) && !said.contains("grown")
+                said.contains(&format!("{size_mib} MiB")) && said.contains(&disk) && !said.contains("grown")
             })?;
             let mut client: Client = connect(cluster)?;
             (fitted..200).try_for_each(|piece| fill(&mut client, piece))?;

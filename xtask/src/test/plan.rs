@@ -40,7 +40,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 66),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 70),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
@@ -61,7 +61,7 @@ pub(super) const CHECKS: &[Check] = &[
     deterministic(Rest, Part::Sim, "simulation of lost blocks", Simulator(&["--lost", "--seeds", "44", "--also", "100361,200109,200256,200389,201054,501384"])),
     deterministic(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100"])),
     deterministic(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089"])),
-    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 303)),
+    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 306)),
     deterministic(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     deterministic(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),
     deterministic(Rest, Part::Mutants, "those of the control plane, too", Simulator(&["--mutants", "--known", "--control-plane"])),

@@ -110,6 +110,9 @@ pub struct Disk {
     /// absent until the disk has served for a moment
     #[prost(message, optional, tag = "77")]
     pub health: ::core::option::Option<DiskHealth>,
+    /// of a file that has served for a moment: the size of its filesystem
+    #[prost(uint64, tag = "78")]
+    pub filesystem_bytes: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -146,6 +149,9 @@ pub struct ListDevicesRequest {}
 pub struct ListDevicesReply {
     #[prost(message, repeated, tag = "1")]
     pub devices: ::prost::alloc::vec::Vec<Device>,
+    /// how this machine's CSI node plugin attaches volumes: "nbd", "ublk" or "fuse"; empty without one
+    #[prost(string, tag = "2")]
+    pub volume_device: ::prost::alloc::string::String,
 }
 /// A block device: a whole disk or a partition.
 #[derive(serde::Serialize)]
@@ -184,6 +190,9 @@ pub struct Device {
     /// it was removed or replaced as a disk of this cluster, and is unusable until it is formatted
     #[prost(bool, tag = "12")]
     pub removed: bool,
+    /// of a partition: another one of its disk that is mounted, or held by another device
+    #[prost(string, tag = "13")]
+    pub system_partition: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -203,6 +212,40 @@ pub struct AddDiskRequest {
     /// it is a disk of this engine already, and is to be in `pool` from now on
     #[prost(bool, tag = "5")]
     pub change_pool: bool,
+    /// `path` is a directory, and the disk is the file `cairn.disk` in it. That is created or enlarged as needed. Earlier releases refuse it.
+    #[prost(message, optional, tag = "6")]
+    pub directory: ::core::option::Option<DirectoryDisk>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DirectoryDisk {
+    #[prost(message, optional, tag = "1")]
+    pub size: ::core::option::Option<SpaceAmount>,
+    /// that must be free in the filesystem afterwards; 20 % if absent
+    #[prost(message, optional, tag = "2")]
+    pub reserve: ::core::option::Option<SpaceAmount>,
+    /// otherwise a missing one is refused, since its filesystem may not be mounted
+    #[prost(bool, tag = "3")]
+    pub create_directory: bool,
+}
+/// A part of a filesystem.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpaceAmount {
+    #[prost(oneof = "space_amount::Amount", tags = "1, 2")]
+    pub amount: ::core::option::Option<space_amount::Amount>,
+}
+/// Nested message and enum types in `SpaceAmount`.
+pub mod space_amount {
+    #[derive(serde::Serialize)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Amount {
+        #[prost(uint64, tag = "1")]
+        Bytes(u64),
+        /// of its size
+        #[prost(uint32, tag = "2")]
+        Percent(u32),
+    }
 }
 /// About which volumes a pool is asked.
 #[derive(serde::Serialize)]
@@ -369,6 +412,9 @@ pub struct JoinClusterRequest {
     /// control addresses of its engines, to ask for the catalogue
     #[prost(string, repeated, tag = "2")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// in which a reinstalled node may find its disks, besides its devices
+    #[prost(string, repeated, tag = "3")]
+    pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,6 +9,7 @@ fn answer(name: &str, cluster_id: &str) -> Answer {
         regions_in_state: 0,
         crowded_volumes: Vec::new(),
         grown_to_bytes: 0,
+        filesystem_bytes: 0,
         health: None,
         expected_disk_id: String::new(),
         regions: 0,

@@ -4,26 +4,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_api::units::ByteSize;
-use cairn_catalogue::names::{DEFAULT_POOL, NODE_RULE, POOL_RULE, is_node_name, is_pool_name};
+use cairn_catalogue::names::{NODE_RULE, is_node_name};
 use cairn_tls::Paths;
 
 use super::address::{is_host, split};
-use super::file::{FileConfig, FileCredentials, FileDisk, FileIscsi, FileNbd};
+use super::disks::{DiskDefaults, disks};
+use super::file::{FileConfig, FileCredentials, FileIscsi, FileNbd};
 use super::network::{check_ports, unprotected};
 use super::value::{invalid, size};
-use super::{
-    ClusterTls, Config, ConfigError, ControlConfig, DataConfig, DiskConfig, IscsiConfig, LogConfig, NbdConfig,
-    TlsConfig,
-};
-use crate::config::Thresholds;
+use super::{ClusterTls, Config, ConfigError, ControlConfig, DataConfig, IscsiConfig, LogConfig, NbdConfig, TlsConfig};
 
-/// Disks of one engine. Each has a thread and its own registered memory; more belong in a second engine.
-pub const DISKS_MAX: usize = 64;
-/// The least memory of a disk's thread, in bytes: room for two requests of the longest length with a few small ones.
-pub const MEMORY_BYTES_MIN: u64 = 8 << 20;
-/// The most memory of a disk's thread, in bytes: the kernel registers no longer buffer.
-pub const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// NBD connections at a time: each takes a file descriptor and buffers.
 pub const NBD_CONNECTIONS_MAX: usize = 65_536;
 /// The longest path of a unix socket in bytes: `sun_path` is 108 with its terminating zero.
@@ -31,19 +21,6 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 const CONTROL_LISTEN: &str = "127.0.0.1:7400";
 const DATA_LISTEN: &str = "127.0.0.1:7401";
-const MEMORY: &str = "64MiB";
-const SCRUB_RATE: &str = "8MiB";
-const FLATTEN_RATE: &str = "32MiB";
-/// With less, next to nothing would stay in memory; and more than any machine has.
-const MAP_MEMORY_MIN: u64 = 256 << 10;
-const MAP_MEMORY_MAX: u64 = 1 << 40;
-/// Above which part of its capacity a disk is filling up, unless set.
-const WARNING_PERCENT: u8 = 80;
-/// Above which part of its capacity a disk is nearly full, unless set.
-const ALARM_PERCENT: u8 = 90;
-/// The slowest pace of scrubbing that is worth the name, and more than any disk gives, in bytes a second.
-const RATE_MIN: u64 = 64 << 10;
-const RATE_MAX: u64 = 4 << 30;
 /// How long writes wait on a full disk if nothing is set: who copies wants to know soon.
 const FULL_WAIT: Duration = Duration::from_secs(2);
 /// The longest that they may be made to wait.
@@ -67,12 +44,10 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     let level = file.log.level.unwrap_or_else(|| LEVEL.to_owned());
     check_level(&level)?;
     if let Some(host) = file.host.as_deref().filter(|host| !is_host(host)) {
-        return Err(invalid(
-            "host",
-            host,
-            "write an IP address or a host's name, without a port",
-        ));
+        let rule: &str = "write an IP address or a host's name, without a port";
+        return Err(invalid("host", host, rule));
     }
+    let disk_defaults: DiskDefaults = DiskDefaults::default().with("disk_defaults", &file.disk_defaults)?;
     let config = Config {
         tls: file
             .tls
@@ -100,7 +75,8 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         nbd: nbd(file.nbd)?,
         iscsi: iscsi(file.iscsi)?,
         metrics: optional_address("metrics.listen", file.metrics.listen.as_deref())?,
-        disks: disks(file.disk)?,
+        disks: disks(file.disk, disk_defaults)?,
+        disk_defaults,
         log: LogConfig {
             format: file.log.format,
             level,
@@ -115,6 +91,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         planner: super::planner::settings(file.lost_after_s, file.balance_after_s, file.follow_after_s)?,
         usage_interval_s: super::planner::usage_interval(file.usage_interval_s)?,
         bin_retention_s: super::planner::bin_retention(file.bin_retention_s)?,
+        overcommit_percent: super::planner::overcommit(file.overcommit_percent)?,
         domain: super::planner::domain(file.zone, file.rack)?,
     };
     check_ports(&config)?;
@@ -234,114 +211,6 @@ fn nbd(file: FileNbd) -> Result<NbdConfig, ConfigError> {
     })
 }
 
-fn disks(files: Vec<FileDisk>) -> Result<Vec<DiskConfig>, ConfigError> {
-    if files.len() > DISKS_MAX {
-        return Err(invalid(
-            "disk",
-            format!("{} sections", files.len()),
-            format!("at most {DISKS_MAX} disks an engine"),
-        ));
-    }
-    let mut disks: Vec<DiskConfig> = Vec::with_capacity(files.len());
-    for file in files {
-        let disk = disk(file)?;
-        if disks.iter().any(|other| same_place(&other.path, &disk.path)) {
-            return Err(invalid(
-                "disk.path",
-                disk.path.display(),
-                "the same disk is configured twice",
-            ));
-        }
-        disks.push(disk);
-    }
-    Ok(disks)
-}
-
-/// Whether two paths lead to the same file: `/dev/sdb` and a link to it are one disk.
-fn same_place(one: &std::path::Path, other: &std::path::Path) -> bool {
-    let resolve = |path: &std::path::Path| path.canonicalize().unwrap_or_else(|_| PathBuf::from(path));
-    resolve(one) == resolve(other)
-}
-
-/// So much a second; 0 stands for something else.
-fn rate(key: &'static str, text: &str, zero: &str) -> Result<ByteSize, ConfigError> {
-    let rate = size(key, text)?;
-    if rate.0 == 0 || (RATE_MIN..=RATE_MAX).contains(&rate.0) {
-        return Ok(rate);
-    }
-    let (min, max) = (ByteSize(RATE_MIN), ByteSize(RATE_MAX));
-    let rule = format!("it must be {min} to {max} per second, or 0 {zero}");
-    Err(invalid(key, text, rule))
-}
-
-/// A disk with every setting as it is unless somebody sets it. Nothing is placed on one of no pool.
-pub(crate) fn usual_disk(path: PathBuf, pool: String) -> Result<DiskConfig, ConfigError> {
-    if !pool.is_empty() {
-        check_pool(&pool)?;
-    }
-    Ok(DiskConfig {
-        pool,
-        ..disk(FileDisk::at(path))?
-    })
-}
-
-fn check_pool(pool: &str) -> Result<(), ConfigError> {
-    if is_pool_name(pool) {
-        return Ok(());
-    }
-    Err(invalid("disk.pool", pool, POOL_RULE))
-}
-
-fn disk(file: FileDisk) -> Result<DiskConfig, ConfigError> {
-    let text = file.memory.as_deref().unwrap_or(MEMORY);
-    let memory = size("disk.memory", text)?;
-    if !(MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).contains(&memory.0) {
-        let rule = format!(
-            "it must be {} to {}",
-            ByteSize(MEMORY_BYTES_MIN),
-            ByteSize(MEMORY_BYTES_MAX)
-        );
-        return Err(invalid("disk.memory", text, rule));
-    }
-    let text = file.scrub_rate.as_deref().unwrap_or(SCRUB_RATE);
-    let zero = "to scrub the disk only on demand";
-    let scrub_rate = rate("disk.scrub_rate", text, zero)?;
-    let text = file.flatten_rate.as_deref().unwrap_or(FLATTEN_RATE);
-    let flatten_rate = rate("disk.flatten_rate", text, "for no limit")?;
-    let map_memory: Option<ByteSize> = file.map_memory.as_deref().map(map_memory).transpose()?;
-    let thresholds = Thresholds {
-        warning: file.warning_percent.unwrap_or(WARNING_PERCENT),
-        alarm: file.alarm_percent.unwrap_or(ALARM_PERCENT),
-    };
-    let (warning, alarm) = (thresholds.warning, thresholds.alarm);
-    if warning == 0 || warning >= alarm || alarm > 99 {
-        let text = format!("{warning} and {alarm}");
-        let rule = "they must be from 1 to 99, the first below the second".to_owned();
-        return Err(invalid("disk.warning_percent and disk.alarm_percent", &text, rule));
-    }
-    let pool = file.pool.unwrap_or_else(|| DEFAULT_POOL.to_owned());
-    check_pool(&pool)?;
-    Ok(DiskConfig {
-        path: file.path,
-        pool,
-        memory,
-        scrub_rate,
-        flatten_rate,
-        map_memory,
-        thresholds,
-    })
-}
-
-fn map_memory(text: &str) -> Result<ByteSize, ConfigError> {
-    let memory: ByteSize = size("disk.map_memory", text)?;
-    if memory.0 != 0 && !(MAP_MEMORY_MIN..=MAP_MEMORY_MAX).contains(&memory.0) {
-        let (min, max): (ByteSize, ByteSize) = (ByteSize(MAP_MEMORY_MIN), ByteSize(MAP_MEMORY_MAX));
-        let rule: String = format!("it must be {min} to {max}, or 0 for as much as the maps need");
-        return Err(invalid("disk.map_memory", text, rule));
-    }
-    Ok(memory)
-}
-
 fn full_wait(seconds: Option<u64>) -> Result<Duration, ConfigError> {
     match seconds {
         None => Ok(FULL_WAIT),
@@ -357,6 +226,7 @@ fn full_wait(seconds: Option<u64>) -> Result<Duration, ConfigError> {
 mod tests {
     use std::path::Path;
 
+    use cairn_api::units::ByteSize;
     use cairn_tls::PlainFrom;
 
     use super::super::{COMMENTED_DEFAULT, Listener, LogFormat, Overrides};

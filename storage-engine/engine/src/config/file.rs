@@ -36,6 +36,9 @@ pub struct FileConfig {
     /// The disks.
     #[serde(default, deserialize_with = "one_or_several")]
     pub disk: Vec<FileDisk>,
+    /// What holds for every disk whose section does not say otherwise.
+    #[serde(default)]
+    pub disk_defaults: FileDiskDefaults,
     /// The log.
     #[serde(default)]
     pub log: FileLog,
@@ -63,6 +66,8 @@ pub struct FileConfig {
     pub follow_after_s: Option<u64>,
     /// How often usage is sampled.
     pub usage_interval_s: Option<u64>,
+    /// The most that a pool's replicas may be provisioned with, in percent of its capacity; no limit if absent or 0.
+    pub overcommit_percent: Option<u32>,
     /// The zone that the node is in.
     pub zone: Option<String>,
     /// The rack that it is in.
@@ -226,6 +231,22 @@ pub struct FileDisk {
     pub alarm_percent: Option<u8>,
 }
 
+/// `[disk_defaults]`: see [`FileDisk`].
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileDiskDefaults {
+    /// Registered I/O buffers.
+    pub memory: Option<String>,
+    /// The scrub rate.
+    pub scrub_rate: Option<String>,
+    /// The rate at which clones are flattened.
+    pub flatten_rate: Option<String>,
+    /// From when on a disk is filling up.
+    pub warning_percent: Option<u8>,
+    /// From when on it is nearly full.
+    pub alarm_percent: Option<u8>,
+}
+
 /// `[log]`
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -301,22 +322,6 @@ pub struct FileVault {
     pub ca: Option<PathBuf>,
     /// How long one request may take, in milliseconds; 3000 if absent.
     pub timeout_ms: Option<u64>,
-}
-
-impl FileDisk {
-    /// The disk at `path`, with nothing else said.
-    pub(super) const fn at(path: PathBuf) -> Self {
-        Self {
-            path,
-            pool: None,
-            memory: None,
-            scrub_rate: None,
-            flatten_rate: None,
-            map_memory: None,
-            warning_percent: None,
-            alarm_percent: None,
-        }
-    }
 }
 
 impl FileConfig {

@@ -7,6 +7,7 @@ pub(crate) mod address;
 mod advice;
 mod audit;
 mod check;
+mod disks;
 mod encryption;
 mod file;
 mod network;
@@ -25,11 +26,11 @@ use cairn_tls::PlainFrom;
 use crate::audit::AuditConfig;
 use crate::keys::EncryptionConfig;
 
-pub(crate) use check::usual_disk;
-pub use check::{DISKS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NBD_CONNECTIONS_MAX};
+pub use check::NBD_CONNECTIONS_MAX;
+pub use disks::{DISKS_MAX, DiskDefaults, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 pub use file::{
-    Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileEncryption, FileIscsi,
-    FileKeys, FileLog, FileMetrics, FileNbd, FileTls, FileVault,
+    Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileDiskDefaults, FileEncryption,
+    FileIscsi, FileKeys, FileLog, FileMetrics, FileNbd, FileTls, FileVault,
 };
 pub use network::{Listener, address_in};
 
@@ -57,6 +58,8 @@ pub struct Config {
     pub metrics: Option<SocketAddr>,
     /// The disks that are configured; others are added while the engine runs.
     pub disks: Vec<DiskConfig>,
+    /// The settings of the others.
+    pub disk_defaults: DiskDefaults,
     /// The log.
     pub log: LogConfig,
     /// The key services of encrypted volumes; none if they are not used.
@@ -77,6 +80,8 @@ pub struct Config {
     pub bin_retention_s: u64,
     /// How often usage is sampled; 0 for never.
     pub usage_interval_s: u64,
+    /// The most that a pool's replicas may be provisioned with, in percent of its capacity.
+    pub overcommit_percent: Option<u32>,
     /// Its zone and rack, as far as they are said here.
     pub domain: Domain,
 }

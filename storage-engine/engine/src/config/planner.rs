@@ -16,6 +16,7 @@ const LOST_AFTER_S: u64 = 600;
 const BALANCE_AFTER_S: u64 = 1800;
 const FOLLOW_AFTER_S: u64 = 600;
 const USAGE_INTERVAL_S_MAX: u64 = 3600;
+const OVERCOMMIT_PERCENT_MAX: u32 = 10_000;
 /// Who would wait for more than a week means never.
 const WAIT_S_MAX: u64 = 7 * 24 * 3600;
 /// Volumes fill and empty with the day.
@@ -72,6 +73,18 @@ pub(super) fn usage_interval(seconds: Option<u64>) -> Result<u64, ConfigError> {
             "usage_interval_s",
             seconds,
             format!("it must be 0 (never) to {USAGE_INTERVAL_S_MAX} seconds"),
+        )),
+    }
+}
+
+pub(super) fn overcommit(percent: Option<u32>) -> Result<Option<u32>, ConfigError> {
+    match percent.unwrap_or(0) {
+        0 => Ok(None),
+        percent @ 1..=OVERCOMMIT_PERCENT_MAX => Ok(Some(percent)),
+        percent => Err(invalid(
+            "overcommit_percent",
+            percent,
+            format!("it must be 0 (no limit) to {OVERCOMMIT_PERCENT_MAX}"),
         )),
     }
 }

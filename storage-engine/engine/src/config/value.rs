@@ -14,7 +14,7 @@ pub(super) fn invalid(key: impl Into<String>, value: impl std::fmt::Display, rul
 }
 
 /// A number of bytes with its unit.
-pub(super) fn size(key: &'static str, text: &str) -> Result<ByteSize, ConfigError> {
+pub(super) fn size(key: &str, text: &str) -> Result<ByteSize, ConfigError> {
     text.parse()
         .map_err(|error: cairn_api::units::ParseSizeError| invalid(key, text, error.to_string()))
 }

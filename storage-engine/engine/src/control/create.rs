@@ -24,7 +24,7 @@ use tonic::Status;
 use super::admission::{self, Turn};
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, hung, moves, restore, terms};
+use super::{clones, hung, moves, overcommit, restore, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{convert, observe, pools, rules, survey};
@@ -70,6 +70,10 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
             (group, false, None)
         }
         Creation::New(volume) => {
+            let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
+            let is_new = |view: &Catalogue| view.volume_by_name(&volume.name).is_none();
+            let _admitted =
+                overcommit::admit(engine, |view| is_new(view).then(|| (volume.pool.clone(), bytes))).await?;
             let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
                 volume.command(key, &terms, request.restore_bytes)
             })

@@ -3,22 +3,26 @@
 //! A disk is formatted, recorded in the data directory, claimed and started, and each step is durable before the next. A crash leaves
 //! either an empty, unclaimed disk or a recorded one. Repeating the request, or the next start, continues from there.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, REGIONS_MAX};
+use cairn_api::volume_device;
 use cairn_catalogue::Catalogue;
 use cairn_catalogue::names::{POOL_RULE, is_pool_name, pool_or_default};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
-use cairn_client::regions;
+use cairn_client::{regions, sysfs};
+use cairn_reactor::backing::is_being_written;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::config::usual_disk;
-use crate::devices::{Device, Own};
+use super::directory::DirectoryDisk;
+use crate::config::DiskConfig;
+use crate::devices::{Device, Own, whose};
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
 use crate::peers::{convert, node, observe, route};
 use crate::state::Engine;
@@ -33,13 +37,15 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Status> {
     let devices = look(engine).await?;
     let view: Arc<Catalogue> = engine.meta.view();
+    let kind = |socket: &PathBuf| sysfs::text(&volume_device::file(socket));
     Ok(api::ListDevicesReply {
+        volume_device: engine.config.nbd.socket.as_ref().map(kind).unwrap_or_default(),
         devices: devices.into_iter().map(|device| message(&view, device)).collect(),
     })
 }
 
-async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
-    let own = Own {
+fn belongings(engine: &Engine) -> Own {
+    Own {
         identity: engine.identity(),
         disks: engine
             .disks
@@ -47,8 +53,11 @@ async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
             .iter()
             .filter_map(|view| Some((view.id()?, view.config.pool.clone())))
             .collect(),
-    };
-    let devices = engine.scout.look(engine.disks.backend(), &own).await;
+    }
+}
+
+async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
+    let devices = engine.scout.look(engine.disks.backend(), &belongings(engine)).await;
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 
@@ -78,6 +87,7 @@ fn message(view: &Catalogue, mut device: Device) -> api::Device {
         links: device.links.iter().map(text).collect(),
         doubt: Some(device.doubt.unwrap_or_default()),
         removed,
+        system_partition: device.system_partition.unwrap_or_default(),
     }
 }
 
@@ -96,23 +106,45 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
                 request.regions
             ))
         })?;
+    let directory: Option<DirectoryDisk> = DirectoryDisk::of(request)?;
     let _one_at_a_time = engine.adding.lock().await;
-    let target = Target::find(engine, Path::new(&request.path), request.unnamed).await?;
+    let target: Target = match &directory {
+        Some(directory) => tokio::task::block_in_place(|| Target::in_directory(engine, directory, request.unnamed))?,
+        None => Target::find(engine, Path::new(&request.path), request.unnamed).await?,
+    };
     if let Some(label) = &target.label {
-        check_in_service(engine, label.disk, &request.path)?;
+        check_in_service(engine, label.disk, &target.path, directory.is_some())?;
     }
     if request.change_pool {
         return change_pool(engine, target.own, &request.path, pool).await;
     }
+    let disk: DiskId = take_in(engine, target, pool, count).await?;
+    let added: api::Disk = wait(engine, disk).await;
+    engine.wake.notify_one();
+    if let Some(DiskState::Failed(reason)) = engine.disks.regions_of(disk).pop().map(|view| view.state) {
+        return Err(Status::failed_precondition(format!(
+            "'{}' has failed: {reason}",
+            request.path
+        )));
+    }
+    let Some(directory) = directory else { return Ok(added) };
+    directory.resize(engine, disk, added.size_bytes).await?;
+    Ok(wait(engine, disk).await)
+}
+
+/// Formats, records and starts it, as far as that is left to do.
+async fn take_in(engine: &Arc<Engine>, target: Target, pool: String, count: u8) -> Result<DiskId, Status> {
     if let Some(view) = &target.own {
         if view.config.pool != pool {
             return Err(Status::already_exists(format!(
                 "'{0}' is a disk of engine '{1}' already, in pool '{2}': `cairn disk move {1}:{0} --pool {pool}` changes that",
-                request.path, engine.config.name, view.config.pool
+                target.path.display(),
+                engine.config.name,
+                view.config.pool
             )));
         }
         if let (Some(disk), false) = (view.id(), matches!(view.state, DiskState::Failed(_))) {
-            return Ok(wait(engine, disk).await);
+            return Ok(disk);
         }
     }
     let refuse = |error: DiskError| Status::failed_precondition(error.to_string());
@@ -127,7 +159,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
                 .map_err(refuse)?
         }
     };
-    let config = usual_disk(target.path.clone(), pool.clone()).map_err(|error| Status::internal(error.to_string()))?;
+    let config: DiskConfig = engine.config.disk_defaults.disk(target.path.clone(), pool.clone());
     let added = memory::Added {
         id: label.disk,
         path: target.path.clone(),
@@ -141,13 +173,12 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
         engine.start_disks().map_err(refuse)
     })?;
     tracing::info!(disk = %label.disk, path = %target.path.display(), "added a disk");
-    let disk = wait(engine, label.disk).await;
-    engine.wake.notify_one();
-    Ok(disk)
+    Ok(label.disk)
 }
 
 /// Refuses a disk that the cluster never uses again.
-fn check_in_service(engine: &Engine, disk: DiskId, path: &str) -> Result<(), Status> {
+fn check_in_service(engine: &Engine, disk: DiskId, path: &Path, is_in_directory: bool) -> Result<(), Status> {
+    let path = path.display();
     let view: Arc<Catalogue> = engine.meta.view();
     let name: &str = &engine.config.name;
     let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| is_out(&view, disk)) {
@@ -155,8 +186,13 @@ fn check_in_service(engine: &Engine, disk: DiskId, path: &str) -> Result<(), Sta
         Some(known) if known.is_taken_out() => ("removed", String::new()),
         Some(_) => ("replaced", format!("`cairn disk remove {name}:{path}`, then ")),
     };
+    let wipe: &str = if is_in_directory {
+        "rm"
+    } else {
+        "cairn disk format --force"
+    };
     Err(Status::failed_precondition(format!(
-        "'{path}' was {fate}. To use it again, run {first}`cairn disk format --force {path}` on node {name}, and add it"
+        "'{path}' was {fate}. To use it again, run {first}`{wipe} {path}` on node {name}, and add it"
     )))
 }
 
@@ -256,18 +292,61 @@ impl Target {
                 label: device.label,
             }
             .unless(device.problem.or(device.doubt.filter(|_| unnamed)).as_deref(), refuse)?,
-            None if place.is_file() => {
-                let label = engine.disks.backend().peek(&place);
-                let label = label.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                Self {
-                    own: own(engine, label.as_ref()),
-                    path: place,
-                    label,
-                }
-            }
+            None if place.is_file() => Self::of_file(engine, &place)?,
+            None if place.is_dir() => return Err(refuse("is a directory: a disk in it needs a size")),
             None => return Err(refuse("is not a device that can be used as a disk")),
         };
         Ok(found)
+    }
+
+    /// It keeps the path as it was given: a link in it may lead elsewhere once a filesystem is mounted.
+    fn in_directory(engine: &Engine, directory: &DirectoryDisk, unnamed: bool) -> Result<Self, Status> {
+        let known: Vec<DiskView> = engine.disks.views();
+        directory.provide(&known)?;
+        let target: Self = Self::of_file(engine, &directory.file())?;
+        match &target.label {
+            // Only a person can tell that a copy is complete.
+            Some(label) if unnamed && known.iter().any(|slot| slot.expected == Some(label.disk)) => {
+                Err(Status::failed_precondition(format!(
+                    "'{0}' is back. After a mount, it is opened within seconds. If it was copied there, run `cairn disk add {1}:{0} \
+                 --pool POOL` once the copy is complete",
+                    target.path.display(),
+                    engine.config.name
+                )))
+            }
+            Some(_) => Ok(target),
+            None => Err(Status::failed_precondition(format!(
+                "'{}' is not a Cairn disk: move it away",
+                target.path.display()
+            ))),
+        }
+    }
+
+    fn of_file(engine: &Engine, path: &Path) -> Result<Self, Status> {
+        let label = engine.disks.backend().peek(path);
+        let label: Option<DiskLabel> = label.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let problem: Option<String> = label.as_ref().and_then(|label| whose(&belongings(engine), label));
+        let refuse = |reason: &str| Status::failed_precondition(format!("'{}' {reason}", path.display()));
+        let own: Option<DiskView> = own(engine, label.as_ref());
+        let inode = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+        match own.as_ref().filter(|view| view.thread.is_some()) {
+            Some(view) if inode(&view.config.path) != inode(path) => {
+                return Err(refuse(&format!(
+                    "is a copy of, or was moved from, '{}', which is in use. To change a disk's place, add a new disk, and remove the old one",
+                    view.config.path.display()
+                )));
+            }
+            None if problem.is_none() && own.is_none() && is_being_written(path) => {
+                return Err(refuse("is open for writing in another program"));
+            }
+            _ => {}
+        }
+        Self {
+            own,
+            path: path.to_owned(),
+            label,
+        }
+        .unless(problem.as_deref(), refuse)
     }
 
     /// The target, unless there is a problem with it. That it is this engine's disk already is none.

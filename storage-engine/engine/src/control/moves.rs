@@ -7,6 +7,7 @@ use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::{self, admission};
 use cairn_catalogue::{Catalogue, Command, Group, MaintenanceCommand, PlacementCommand, PolicyChange, VolumeRecord};
+use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use super::admission::{Turn, turn};
@@ -47,6 +48,7 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
         return Ok(());
     }
     let turn: Turn<'_> = turn(engine).await?;
+    let mut _admitted: Option<MutexGuard<'_, ()>> = None;
     // The way back is always open.
     if !is_there && policy.settled_pool.as_deref() != Some(pool) {
         let wish = PlacementRequest {
@@ -56,6 +58,8 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
         };
         pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;
         admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(Status::failed_precondition)?;
+        let bytes = |volume: &VolumeRecord| volume.size_bytes.saturating_mul(volume.replicas_wanted() as u64);
+        _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;
     }
     let unrecorded: Option<&VolumeRecord> = group.volume.filter(|_| policy.settled_pool.is_none());
     if let Some(volume) = unrecorded.filter(|_| rules::are_known(engine, catalogue, rules::PLACEMENT)) {

@@ -13,7 +13,7 @@ use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord}
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::settings;
+use super::{overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{lookup, pools, rules, survey};
@@ -99,6 +99,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
     } else if wanted < planned {
         going = least_useful(engine, catalogue, volume, planned - wanted).await;
     }
+    let more: u64 = volume.size_bytes.saturating_mul(coming.len() as u64);
+    let _admitted = overcommit::admit(engine, |view| Some((view.pool_of(volume).to_owned(), more))).await?;
     let command: Command = if is_stored {
         if group.changes.is_under_way() {
             (coming, going) = Default::default();

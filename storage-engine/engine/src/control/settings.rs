@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
-use cairn_catalogue::{Command, LimitChange};
+use cairn_catalogue::{Catalogue, Command, LimitChange, VolumeRecord};
 use tonic::Status;
 
+use super::overcommit;
 use crate::peers::{lookup, survey};
 use crate::state::Engine;
 
@@ -15,10 +16,20 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
     let catalogue = engine.meta.barrier().await?;
     let group = lookup::volume(&catalogue, &request.name)?.group;
     let size_bytes = request.size_bytes;
+    let growth = |view: &Catalogue| {
+        let volume: &VolumeRecord = view.volumes.get(&group)?;
+        let bytes: u64 = size_bytes.saturating_sub(volume.size_bytes);
+        Some((
+            view.pool_of(volume).to_owned(),
+            bytes.saturating_mul(volume.replicas_wanted() as u64),
+        ))
+    };
+    let admitted = overcommit::admit(engine, growth).await?;
     engine
         .meta
         .execute(&Command::ResizeVolume { group, size_bytes })
         .await?;
+    drop(admitted);
     engine.wake.notify_one();
     present(engine, group).await
 }

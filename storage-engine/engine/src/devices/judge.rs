@@ -2,7 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
@@ -77,7 +77,7 @@ pub(super) fn judge(
 }
 
 /// Whose disk it is, unless it is anybody's.
-fn whose(own: &Own, label: &DiskLabel) -> Option<String> {
+pub(crate) fn whose(own: &Own, label: &DiskLabel) -> Option<String> {
     if let Some((_, pool)) = own.disks.iter().find(|(disk, _)| *disk == label.disk) {
         return Some(format!("is a disk of this node in pool {pool}"));
     }
@@ -131,6 +131,15 @@ fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> 
         Err(error) if error.raw_os_error() == Some(nix::libc::EBUSY) => Some("is in use by another program".to_owned()),
         Err(error) => Some(format!("cannot be opened: {error}")),
     }
+}
+
+/// Another partition of the same disk that is mounted, or that a device stands on, as the verified root of an immutable system does.
+pub(super) fn system_partition(places: &Places, known: &KernelDevice) -> Option<String> {
+    let is_used = |(number, folder): &&(String, PathBuf)| {
+        mounted_at(places, number).is_some() || !names(&folder.join("holders")).is_empty()
+    };
+    let (_, folder) = known.siblings.iter().find(is_used)?;
+    Some(folder.file_name()?.display().to_string())
 }
 
 /// Where a device is mounted, as the first process sees it if that may be looked at, else as this one does.

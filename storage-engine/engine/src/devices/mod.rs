@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use crate::disks::DiskLabel;
 
-pub(crate) use judge::Own;
+pub(crate) use judge::{Own, whose};
 pub use scout::Scout;
 
 /// A whole disk or a partition.
@@ -42,4 +42,6 @@ pub struct Device {
     pub problem: Option<String>,
     /// Why it may be somebody's, though there is no problem: it is not to be taken unless somebody names it.
     pub doubt: Option<String>,
+    /// Of a partition: another one of its disk that the machine uses.
+    pub system_partition: Option<String>,
 }

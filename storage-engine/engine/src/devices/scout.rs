@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Device;
 use super::doubt::Sights;
-use super::judge::{DeviceCheck, Own, judge};
+use super::judge::{DeviceCheck, Own, judge, system_partition};
 use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
 
@@ -89,6 +89,7 @@ impl Scout {
             let doubt = sights.doubt(&self.places, &known, &node, is_blank, Instant::now());
             let links = links.of(&node);
             devices.push(Device {
+                system_partition: system_partition(&self.places, &known),
                 path: lasting(&links).unwrap_or(&node).clone(),
                 name: known.name,
                 model: known.model,

@@ -359,3 +359,31 @@ async fn what_a_loop_device_stands_on_is_in_use() {
     }
     assert_eq!(problems, [("sdb".to_owned(), "is used through loop9".to_owned())]);
 }
+
+#[tokio::test]
+async fn a_partition_knows_whether_the_machine_uses_another_of_its_disk() {
+    let machine: Machine = Machine::new();
+    for (disk, major) in [("sda", 8), ("sdb", 9)] {
+        machine.device(disk, &format!("{major}:0"), LARGE_BYTES);
+        for number in [1, 2] {
+            machine.device(
+                &format!("{disk}/{disk}{number}"),
+                &format!("{major}:{number}"),
+                SIZE_BYTES,
+            );
+            machine.write(
+                &format!("sys/block/{disk}/{disk}{number}/partition"),
+                &number.to_string(),
+            );
+        }
+    }
+    machine.write(
+        "proc/self/mountinfo",
+        "22 1 8:1 / /var/lib/cairn rw - ext4 /dev/sda1 rw\n",
+    );
+    let devices: Vec<Device> = machine.look(&nobody()).await;
+    let beside = devices
+        .iter()
+        .filter_map(|own| Some((own.name.as_str(), own.system_partition.as_deref()?)));
+    assert_eq!(Vec::from_iter(beside), [("sda2", "sda1")]);
+}

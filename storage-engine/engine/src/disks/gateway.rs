@@ -10,7 +10,7 @@ use cairn_api::units::ByteSize;
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
 use super::{DiskError, DiskSet};
-use crate::config::usual_disk;
+use crate::config::DiskDefaults;
 use crate::ram::LEAST_BYTES;
 
 const FILE: &str = "gateway.disk";
@@ -21,7 +21,7 @@ pub fn path(data_dir: &Path) -> PathBuf {
 }
 
 /// Takes the gateway's file in, making it if it is not there. One that was not finished is made anew: nothing is on it.
-pub fn open(data_dir: &Path, disks: &DiskSet) -> Result<(), DiskError> {
+pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<(), DiskError> {
     let path = path(data_dir);
     let refuse = |error: &dyn std::fmt::Display| {
         DiskError(format!(
@@ -42,7 +42,7 @@ pub fn open(data_dir: &Path, disks: &DiskSet) -> Result<(), DiskError> {
         drop(file);
         backend.format(&path, Some(1)).map_err(|error| refuse(&error))?;
     }
-    let mut config = usual_disk(path.clone(), String::new()).map_err(|error| refuse(&error))?;
+    let mut config = defaults.disk(path.clone(), String::new());
     config.scrub_rate.0 = 0;
     config.map_memory = Some(ByteSize(LEAST_BYTES));
     disks.add(&config).map_err(|error| refuse(&error))?;

@@ -11,7 +11,7 @@ use cairn_client::sysfs;
 use serde::{Deserialize, Serialize};
 
 use super::{DiskBackend, DiskSet};
-use crate::config::{DISKS_MAX, usual_disk};
+use crate::config::{DISKS_MAX, DiskDefaults};
 use crate::files;
 
 const FILE: &str = "disks.toml";
@@ -82,14 +82,14 @@ fn store(data_dir: &Path, disk: Vec<Added>) -> std::io::Result<()> {
 }
 
 /// Opens the disks that were added, wherever they are now. One that is not there does not stop the others.
-pub fn open(data_dir: &Path, disks: &DiskSet) -> std::io::Result<()> {
+pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io::Result<()> {
     let backend = disks.backend();
     for added in load(data_dir)? {
         if disks.views().iter().any(|view| view.id() == Some(added.id)) {
             continue;
         }
         let place = find(backend.as_ref(), &added);
-        let config = usual_disk(place.clone().unwrap_or(added.path), added.pool).map_err(Error::other)?;
+        let config = defaults.disk(place.clone().unwrap_or(added.path), added.pool);
         let problem = match place {
             Some(_) => disks.add(&config).err().map(|error| error.to_string()),
             None => Some(format!(

@@ -4,7 +4,9 @@
 //! [`DiskSet`] knows the state of each configured disk.
 
 pub(crate) mod bad_blocks;
+pub(crate) mod directory;
 pub mod gateway;
+pub(crate) mod growth;
 pub mod memory;
 pub mod real;
 mod set;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_api::control::DiskHealth;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 
+use super::directory::filesystem_of;
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
 use crate::config::DiskConfig;
 use crate::ram::{self, Allowance, Region};
@@ -57,8 +58,12 @@ pub struct DiskView {
     pub recovered: Vec<GroupId>,
     /// Without a label: the disk that was added at this path.
     pub expected: Option<DiskId>,
+    /// With `expected`: the filesystem that the path was on when the disk was last looked for.
+    pub missed_on: Option<u64>,
     /// The size of its device, if that has grown since it was formatted.
     pub grown_to_bytes: Option<u64>,
+    /// Of a file: the size of its filesystem, as it was last found.
+    pub filesystem_bytes: Option<u64>,
     /// As it was last found while the disk served.
     pub health: Option<DiskHealth>,
 }
@@ -137,7 +142,9 @@ fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> Disk
         thread: None,
         recovered: Vec::new(),
         expected: None,
+        missed_on: None,
         grown_to_bytes: None,
+        filesystem_bytes: None,
         health: None,
     }
 }
@@ -173,7 +180,7 @@ impl DiskSet {
         let known = self.backend.peek(&config.path)?.map(|label| label.disk);
         let is_it = |slot: &DiskView| match slot.id() {
             Some(disk) => Some(disk.whole()) == known,
-            None => slot.config.path == config.path,
+            None => slot.config.path == config.path || (known.is_some() && slot.expected == known),
         };
         if let Some(slot) = self.slots().iter().find(|slot| is_it(slot))
             && !matches!(slot.state, DiskState::Failed(_))
@@ -192,7 +199,9 @@ impl DiskSet {
 
     /// Notes a disk that should be here and is not.
     pub fn miss(&self, expected: DiskId, config: DiskConfig, reason: String) {
+        let missed_on: Option<u64> = filesystem_of(&config.path);
         self.slots().push(DiskView {
+            missed_on,
             config,
             label: None,
             state: DiskState::Failed(reason),
@@ -200,8 +209,16 @@ impl DiskSet {
             recovered: Vec::new(),
             expected: Some(expected),
             grown_to_bytes: None,
+            filesystem_bytes: None,
             health: None,
         });
+    }
+
+    /// A missing disk was looked for on another filesystem.
+    pub(crate) fn miss_on(&self, expected: DiskId, filesystem: Option<u64>) {
+        for slot in self.slots().iter_mut().filter(|slot| slot.expected == Some(expected)) {
+            slot.missed_on = filesystem;
+        }
     }
 
     /// Changes what is known of all regions of a disk.

@@ -167,7 +167,9 @@ async fn list(
             .iter()
             .filter_map(|(node, disk)| Some((*node, *live.get(&disk.id)?)));
         let nodes: BTreeSet<NodeId> = healthy.clone().map(|(node, _)| node).collect();
-        let with_room = healthy.clone().filter(|(_, disk)| disk.free_bytes > 0);
+        let with_room = healthy.clone().filter(|(_, disk)| {
+            disk.free_bytes > 0 && disk.health.as_ref().is_none_or(|health| health.symptoms.is_empty())
+        });
         let with_room: BTreeSet<NodeId> = with_room.map(|(node, _)| node).collect();
         let promised = disks
             .iter()

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::directory::disk_in;
 use cairn_api::ids::{ClusterId, NodeId};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Catalogue, Command, DiskRecord, NodeRecord, decide};
@@ -45,7 +46,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         }
         Some(_) => readmit(engine, request, id).await?,
         None if request.addresses.is_empty() => {
-            let node: NodeId = former_node(engine, id).await.ok_or_else(|| {
+            let node: NodeId = former_node(engine, id, &request.directories).await.ok_or_else(|| {
                 Status::failed_precondition(format!(
                     "engine '{}' was given no address of cluster {id}, and its devices are not the disks of one node of that cluster",
                     engine.config.name
@@ -58,7 +59,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         }
         None => {
             let catalogue = first_answer(engine, request, id).await?;
-            come_back(engine, &catalogue, id).await?;
+            come_back(engine, &catalogue, id, &request.directories).await?;
             check_newcomer(engine, &catalogue)?;
             engine.meta.keep_copy(catalogue);
             engine.meta.fence().await;
@@ -126,12 +127,19 @@ async fn first_answer(
 
 /// An engine that has lost its data directory is still the node of its name, if it listens where that node did or has its disks: nobody
 /// else can. Without this its name would be taken, by itself.
-async fn come_back(engine: &Engine, catalogue: &Catalogue, cluster: ClusterId) -> Result<(), Status> {
+async fn come_back(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    cluster: ClusterId,
+    directories: &[String],
+) -> Result<(), Status> {
     let known = catalogue.node_by_name(&engine.config.name);
     let Some(node) = known.filter(|node| node.id != engine.node()) else {
         return Ok(());
     };
-    if node.control_address == engine.addresses.control || former_node(engine, cluster).await == Some(node.id) {
+    if node.control_address == engine.addresses.control
+        || former_node(engine, cluster, directories).await == Some(node.id)
+    {
         take_identity(engine, node.id)?;
     }
     Ok(())
@@ -176,13 +184,18 @@ pub(super) async fn confirm(engine: &Arc<Engine>) -> bool {
     is_own && noted.is_ok()
 }
 
-/// The node of the cluster whose disks are among this machine's devices, if there is exactly one.
-async fn former_node(engine: &Engine, cluster: ClusterId) -> Option<NodeId> {
+/// The node of the cluster whose disks are among this machine's devices and in these directories, if there is exactly one.
+async fn former_node(engine: &Engine, cluster: ClusterId, directories: &[String]) -> Option<NodeId> {
     let own = Own {
         identity: engine.identity(),
         disks: Vec::new(),
     };
-    let devices: Vec<Device> = engine.scout.look(engine.disks.backend(), &own).await.ok()?;
+    let mut devices: Vec<Device> = engine.scout.look(engine.disks.backend(), &own).await.ok()?;
+    let in_directory = |directory: &String| Device {
+        label: engine.disks.backend().peek(&disk_in(directory.as_ref())).ok().flatten(),
+        ..Device::default()
+    };
+    tokio::task::block_in_place(|| devices.extend(directories.iter().map(in_directory)));
     only_owner(&devices, cluster)
 }
 

@@ -6,6 +6,7 @@
 //! asked for lost blocks ([`donors`], [`repairs`]).
 
 mod addresses;
+mod backings;
 mod bin;
 mod catalogue_log;
 mod clones;

@@ -70,6 +70,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
         watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
         watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
+        watch::run::<super::backings::BackingWatch>(Arc::clone(&engine)),
         watch::run::<super::donors::DonorDriver>(Arc::clone(&engine)),
         watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine)),
         watch::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine)),

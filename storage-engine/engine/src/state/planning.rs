@@ -27,6 +27,8 @@ pub(crate) struct Planning {
     pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
     /// Held from the check that work has room until it is committed.
     pub(crate) admission: tokio::sync::Mutex<()>,
+    /// The same for the overcommit limit. Whoever needs both takes this one last.
+    pub(crate) provisioning: tokio::sync::Mutex<()>,
     /// The vote on which nodes are cut off from the replication network only.
     isolation: Mutex<Vote>,
     /// Held during an attempt to put a volume to sleep.
@@ -43,6 +45,7 @@ impl Planning {
             isolation: Mutex::default(),
             sleeping: tokio::sync::Mutex::default(),
             admission: tokio::sync::Mutex::default(),
+            provisioning: tokio::sync::Mutex::default(),
             planner: Arc::new(Planner::new(settings).into()),
         }
     }

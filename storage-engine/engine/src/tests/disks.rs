@@ -101,6 +101,7 @@ async fn an_engine_without_disks_joins_and_takes_no_replica() {
     let number = bench.grow_without_disk().await;
     let cluster = bench.node(0).await;
     let request = api::JoinClusterRequest {
+        directories: Vec::new(),
         cluster_id: cluster.cluster_id,
         addresses: vec![cluster.control_address],
     };

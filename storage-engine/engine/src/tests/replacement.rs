@@ -49,6 +49,7 @@ impl Bench {
     async fn join(&self, new_replica: usize, by: usize) -> Result<(), tonic::Status> {
         let cluster = self.node(by).await;
         let request = api::JoinClusterRequest {
+            directories: Vec::new(),
             cluster_id: cluster.cluster_id,
             addresses: vec![cluster.control_address],
         };
@@ -230,6 +231,7 @@ async fn an_engine_joins_once_and_under_a_name_of_its_own() {
     .await;
     let stranger = bench.grow().await;
     let request = api::JoinClusterRequest {
+        directories: Vec::new(),
         cluster_id: cairn_api::ids::ClusterId::from_bytes([9; 16]).to_string(),
         addresses: vec![bench.node(0).await.control_address],
     };

@@ -1,0 +1,117 @@
+//! The overcommit limit: the sizes of a pool's replicas may add up to only so much of its capacity.
+//!
+//! It holds for what people ask for. Rebuilds, undeletions and the planner's moves are exempt, since data would be at risk otherwise.
+//! A volume counts in a pool from the moment it is sent there. Disks that do not answer count neither with their capacity nor with their replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_api::ids::DiskId;
+use cairn_api::units::ByteSize;
+use cairn_catalogue::{Catalogue, VolumeKey};
+use tokio::sync::MutexGuard;
+use tonic::Status;
+
+use crate::peers::observe;
+use crate::state::Engine;
+
+/// On the meta leader: admits what `wanted` adds to a pool, by the catalogue of that moment. The caller keeps the result until that is in
+/// the catalogue, so that two requests never count on the same bytes.
+pub(super) async fn admit<'a>(
+    engine: &'a Arc<Engine>,
+    wanted: impl FnOnce(&Catalogue) -> Option<(String, u64)>,
+) -> Result<Option<MutexGuard<'a, ()>>, Status> {
+    let Some(percent) = engine.config.overcommit_percent else {
+        return Ok(None);
+    };
+    let view: Arc<Catalogue> = engine.meta.view();
+    let capacities: BTreeMap<DiskId, u64> =
+        observe::disks(engine, &view, &observe::reported(engine, &view).await).capacities;
+    let held: MutexGuard<'a, ()> = engine.planning.provisioning.lock().await;
+    let view: Arc<Catalogue> = engine.meta.view();
+    if let Some((pool, bytes)) = wanted(&view).filter(|(_, bytes)| *bytes > 0) {
+        check(&view, &capacities, percent, &pool, bytes).map_err(Status::failed_precondition)?;
+    }
+    Ok(Some(held))
+}
+
+fn check(
+    catalogue: &Catalogue,
+    capacities: &BTreeMap<DiskId, u64>,
+    percent: u32,
+    pool: &str,
+    bytes: u64,
+) -> Result<(), String> {
+    let (mut capacity, mut provisioned): (u64, u64) = (0, 0);
+    for (disk, own) in capacities {
+        if catalogue.disk(*disk).is_some_and(|known| known.pool == pool) && !catalogue.is_given_up(*disk) {
+            let promised: i128 = catalogue
+                .volumes
+                .totals()
+                .get(disk)
+                .map_or(0, |load| load.promised_bytes);
+            capacity += own;
+            provisioned = provisioned.saturating_add(promised.try_into().unwrap_or(u64::MAX));
+        }
+    }
+    for volume in catalogue
+        .volumes
+        .with(VolumeKey::Unsettled)
+        .filter(|volume| volume.policy.pool.as_deref() == Some(pool))
+    {
+        let is_there = |disk: DiskId| catalogue.disk(disk).is_some_and(|known| known.pool == pool);
+        let arrived: usize = volume
+            .members_and_coming()
+            .filter(|member| is_there(member.disk))
+            .count();
+        let to_come: u64 = volume.replicas_wanted().saturating_sub(arrived) as u64;
+        provisioned = provisioned.saturating_add(volume.size_bytes.saturating_mul(to_come));
+    }
+    let limit: u128 = u128::from(capacity) * u128::from(percent) / 100;
+    if u128::from(provisioned) + u128::from(bytes) <= limit {
+        return Ok(());
+    }
+    let [bytes, provisioned, capacity] = [bytes, provisioned, capacity].map(ByteSize);
+    Err(format!(
+        "another {bytes} of replicas would exceed the overcommit limit of pool '{pool}', which is {percent} % of {capacity}: it has \
+         {provisioned}, including the bin. Add disks, delete volumes and empty the bin, or raise the limit"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::GroupId;
+    use cairn_catalogue::samples::{add_volume, disk, node, sample};
+
+    use super::*;
+
+    #[test]
+    fn every_replica_counts_against_the_disks_that_answer() {
+        let mut catalogue: Catalogue = sample(3);
+        add_volume(&mut catalogue, "v", 1 << 30, &[1, 2, 3]);
+        let fits = |disks: &[u8], bytes: u64| {
+            let capacities: BTreeMap<DiskId, u64> = disks.iter().map(|number| (disk(*number), 1 << 30)).collect();
+            check(&catalogue, &capacities, 200, "default", bytes).is_ok()
+        };
+        assert!(fits(&[1, 2, 3], 3 << 30) && !fits(&[1, 2, 3], (3 << 30) + 1));
+        assert!(fits(&[1, 2], 2 << 30) && !fits(&[1, 2], 3 << 30));
+    }
+
+    #[test]
+    fn a_volume_that_was_sent_to_a_pool_counts_before_it_has_arrived() {
+        let mut catalogue: Catalogue = sample(4);
+        catalogue
+            .nodes
+            .update(node(4), |own| "other".clone_into(&mut own.disks[0].pool))
+            .unwrap();
+        let group: GroupId = add_volume(&mut catalogue, "v", 1 << 30, &[1]);
+        let fits =
+            |catalogue: &Catalogue| check(catalogue, &[(disk(4), 1 << 30)].into(), 100, "other", 1 << 30).is_ok();
+        assert!(fits(&catalogue));
+        catalogue
+            .volumes
+            .update(group, |own| own.policy.pool = Some("other".to_owned()))
+            .unwrap();
+        assert!(!fits(&catalogue));
+    }
+}

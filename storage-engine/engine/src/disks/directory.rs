@@ -1,0 +1,152 @@
+//! The filesystem side of a disk in a directory: which filesystems will do, whether there is room, and the creation of the file.
+//!
+//! All of the file is allocated at once, so other users of the filesystem cannot take its space later, and the reserve needs checking
+//! only when it is created or enlarged. It gets its name only when it is formatted, so a crash leaves no half of a disk.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use cairn_api::directory::Amount;
+use cairn_api::units::ByteSize;
+use cairn_reactor::disk::{self, FormatOptions};
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statfs::statfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+/// Local filesystems that keep what was flushed, by the magic numbers of `statfs(2)`.
+const DURABLE: [(u32, &str); 6] = [
+    (0xEF53, "ext4"),
+    (0x5846_5342, "XFS"),
+    (0x9123_683E, "btrfs"),
+    (0x2FC1_2FC1, "ZFS"),
+    (0xF2F5_2010, "F2FS"),
+    (0xCA45_1A4E, "bcachefs"),
+];
+/// Others that people try.
+const REFUSED: [(u32, &str); 5] = [
+    (0x0102_1994, "tmpfs, which a reboot empties"),
+    (0x8584_58F6, "ramfs, which a reboot empties"),
+    (0x794C_7630, "an overlay, which is lost with its container"),
+    (0x6969, "NFS, which is not this node's own storage"),
+    (0x6573_5546, "FUSE, which may ignore flushes"),
+];
+
+/// The space of a filesystem.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) size_bytes: u64,
+    /// As the kubelet counts it: without what is reserved for root.
+    free_bytes: u64,
+}
+
+impl Space {
+    pub(crate) fn of(path: &Path) -> io::Result<Self> {
+        let status: Statvfs = statvfs(path)?;
+        Ok(Self {
+            size_bytes: status.blocks() * status.fragment_size(),
+            free_bytes: status.blocks_available() * status.fragment_size(),
+        })
+    }
+
+    /// Refuses a file of `wanted_bytes` that would leave less than the reserve. It has `allocated_bytes` already.
+    pub(crate) fn check(self, wanted_bytes: u64, allocated_bytes: u64, reserve: Amount) -> Result<(), String> {
+        let reserve_bytes: u64 = reserve.of(self.size_bytes).max(disk::SPARE_BYTES);
+        let fitting_bytes: u64 = allocated_bytes + self.free_bytes.saturating_sub(reserve_bytes);
+        if wanted_bytes <= fitting_bytes {
+            return Ok(());
+        }
+        let [wanted, size, free, fitting] =
+            [wanted_bytes, self.size_bytes, self.free_bytes, fitting_bytes].map(ByteSize);
+        Err(format!(
+            "has no room for a disk of {wanted}: {free} of its filesystem's {size} are free, and the reserve is {reserve}, so \
+             at most {fitting} fit. Lower the size or the reserve, or free up space"
+        ))
+    }
+}
+
+/// Refuses a path on a filesystem that cannot hold a disk.
+pub(crate) fn check_filesystem(path: &Path) -> Result<(), String> {
+    let status = statfs(path).map_err(|error| format!("cannot be examined: {error}"))?;
+    #[allow(
+        clippy::cast_possible_truncation,
+        clippy::unnecessary_cast,
+        reason = "32 bits, in a type that differs between targets"
+    )]
+    let magic: u32 = status.filesystem_type().0 as u32;
+    let name_in = |known: &[(u32, &str)]| known.iter().find(|own| own.0 == magic).map(|own| own.1.to_owned());
+    if name_in(&DURABLE).is_some() {
+        return Ok(());
+    }
+    let found: String = name_in(&REFUSED).unwrap_or_else(|| format!("a filesystem of type {magic:#x}"));
+    Err(format!(
+        "is on {found}. Choose a directory on one of {}",
+        DURABLE.map(|own| own.1).join(", ")
+    ))
+}
+
+/// The filesystem that a path is on, or would be on.
+pub(crate) fn filesystem_of(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|path| Some(path.metadata().ok()?.dev()))
+}
+
+/// Allocates the holes of a file, as a copy may have them. It changes no content, so the disk may be in use.
+pub(crate) fn fill_holes(path: &Path) -> io::Result<()> {
+    let file: File = File::options().write(true).open(path)?;
+    let length: i64 = file.metadata()?.len().try_into().map_err(io::Error::other)?;
+    match fallocate(&file, FallocateFlags::empty(), 0, length) {
+        Ok(()) | Err(Errno::EOPNOTSUPP) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Creates a directory and its missing parents, durably.
+pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = directory.ancestors().take_while(|path| !path.exists()).collect();
+    fs::create_dir_all(directory)?;
+    missing.iter().try_for_each(|path| disk::sync_directory_of(path))
+}
+
+/// Removes what an interrupted [`create`] has left, since that takes as much space as a disk.
+pub(crate) fn remove_unfinished(file: &Path) -> io::Result<()> {
+    match fs::remove_file(unfinished(file)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Makes an unclaimed disk. The file must be absent or empty.
+pub(crate) fn create(file: &Path, size_bytes: u64) -> io::Result<()> {
+    let options: FormatOptions = FormatOptions {
+        size: Some(ByteSize(size_bytes)),
+        no_zero: true,
+        ..FormatOptions::default()
+    };
+    disk::format(&unfinished(file), options, |_, _| {}).map_err(io::Error::other)?;
+    fs::rename(unfinished(file), file)?;
+    disk::sync_directory_of(file)
+}
+
+fn unfinished(file: &Path) -> PathBuf {
+    file.with_file_name(".cairn.disk.unfinished")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_disk_adds_must_leave_the_reserve() {
+        let space = |free_gib: u64| Space {
+            size_bytes: 100 << 30,
+            free_bytes: free_gib << 30,
+        };
+        assert_eq!(space(50).check(30 << 30, 0, Amount::RESERVE), Ok(()));
+        let refusal: String = space(50).check(31 << 30, 0, Amount::RESERVE).unwrap_err();
+        assert!(refusal.contains("at most 30 GiB fit"), "{refusal}");
+        assert_eq!(space(25).check(35 << 30, 30 << 30, Amount::RESERVE), Ok(()));
+        assert!(space(5).check(31 << 30, 30 << 30, Amount::RESERVE).is_err());
+    }
+}

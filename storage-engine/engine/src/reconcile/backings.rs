@@ -1,0 +1,130 @@
+//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing file is opened when its filesystem is mounted.
+//!
+//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A disk that is
+//! back in any other way is left to a person: it may be half of a copy, and opening that would make the whole one count as rolled back.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_api::ids::DiskId;
+use cairn_api::units::has_grown;
+use cairn_reactor::backing::is_being_written;
+use tokio::task::JoinHandle;
+
+use super::watch::Task;
+use crate::disks::directory::{Space, filesystem_of};
+use crate::disks::{DiskBackend, DiskError, DiskView, growth};
+use crate::state::Engine;
+use crate::tasks::spawn_boxed;
+
+/// The last problem of each disk that was logged.
+type Problems = BTreeMap<DiskId, DiskError>;
+
+/// The background task's memory: the last look. No other begins while it hangs on a device.
+#[derive(Default)]
+pub(super) struct BackingWatch(Option<(Instant, JoinHandle<Problems>)>);
+
+impl Task for BackingWatch {
+    const BUSY_PAUSE: Duration = Self::IDLE_PAUSE;
+    const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let known: Problems = match self
+            .0
+            .take_if(|(at, look)| look.is_finished() && at.elapsed() >= Self::IDLE_PAUSE)
+        {
+            Some((_, look)) => look.await.unwrap_or_default(),
+            None if self.0.is_some() => return false,
+            None => Problems::new(),
+        };
+        self.0 = Some((Instant::now(), spawn_boxed(look(Arc::clone(engine), known))));
+        false
+    }
+}
+
+async fn look(engine: Arc<Engine>, known: Problems) -> Problems {
+    let mut problems: Problems = Problems::new();
+    let is_sound = |slot: &DiskView| slot.is_first() && !slot.is_gateway() && slot.unresponsive_for().is_none();
+    for slot in engine.disks.views().into_iter().filter(is_sound) {
+        let (disk, result, what) = match (slot.serving(), slot.expected) {
+            (Some((disk, _)), _) => (
+                disk,
+                follow_size(&engine, disk, &slot).await,
+                "the disk cannot grow with its device",
+            ),
+            (None, Some(disk)) => (
+                disk,
+                reopen(&engine, disk, &slot).await,
+                "a missing disk is back, and cannot be opened",
+            ),
+            (None, None) => continue,
+        };
+        if let Err(error) = result {
+            if known.get(&disk) != Some(&error) {
+                tracing::warn!(%disk, %error, "{what}");
+            }
+            problems.insert(disk, error);
+        }
+    }
+    problems
+}
+
+async fn follow_size(engine: &Engine, disk: DiskId, slot: &DiskView) -> Result<(), DiskError> {
+    let path: PathBuf = slot.config.path.clone();
+    let measure = move || {
+        let filesystem: Option<Space> = path.is_file().then(|| Space::of(&path).ok()).flatten();
+        (
+            File::open(&path).and_then(|mut file| file.seek(SeekFrom::End(0))).ok(),
+            filesystem,
+        )
+    };
+    let (size_bytes, filesystem): (Option<u64>, Option<Space>) =
+        tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+    let regions: Vec<DiskView> = engine.disks.regions_of(disk);
+    let formatted: u64 = regions
+        .iter()
+        .flat_map(|region| &region.label)
+        .map(|label| label.size_bytes)
+        .sum();
+    let grown: Option<u64> = size_bytes.filter(|bytes| has_grown(formatted, *bytes));
+    engine.disks.update(disk, |region| {
+        (region.grown_to_bytes, region.filesystem_bytes) = (grown, filesystem.map(|space| space.size_bytes));
+    });
+    let Some(size_bytes) = grown.filter(|_| grown == slot.grown_to_bytes && !engine.is_draining()) else {
+        return Ok(());
+    };
+    growth::grow(&engine.disks, disk, slot.config.path.clone(), size_bytes).await?;
+    engine.wake.notify_one();
+    Ok(())
+}
+
+async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(), DiskError> {
+    let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
+    let examine = move || {
+        let is_whole: bool = path.is_file() && !is_being_written(&path);
+        let is_it: bool = is_whole
+            && backend
+                .peek(&path)
+                .ok()
+                .flatten()
+                .is_some_and(|label| label.disk == disk);
+        (filesystem_of(&path), is_it)
+    };
+    let (filesystem, is_it): (Option<u64>, bool) = tokio::task::spawn_blocking(examine).await.unwrap_or_default();
+    engine.disks.miss_on(disk, filesystem);
+    if !is_it || filesystem == slot.missed_on {
+        return Ok(());
+    }
+    let _one_at_a_time = engine.adding.lock().await;
+    if engine.meta.view().is_out_for_good(disk) || engine.is_draining() {
+        return Ok(());
+    }
+    tokio::task::block_in_place(|| engine.disks.add(&slot.config).and_then(|_| engine.start_disks()))?;
+    tracing::info!(%disk, path = %slot.config.path.display(), "a missing disk is back");
+    engine.wake.notify_one();
+    Ok(())
+}

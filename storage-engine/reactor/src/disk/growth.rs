@@ -1,0 +1,95 @@
+//! Extends a disk over what its device has grown by. A running core writes the superblocks itself, and needs only the space.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use cairn_api::ids::DiskId;
+use cairn_api::units::{ByteSize, has_grown};
+use cairn_format::superblock::{self, Superblock};
+use nix::sys::statvfs::{Statvfs, fstatvfs};
+
+use super::{Disk, is_block_device, read_superblock, reserve, size_of};
+use crate::error::DiskError;
+
+/// What a file that grows leaves free in its filesystem.
+pub const SPARE_BYTES: u64 = 64 << 20;
+
+/// Checks that a disk which is in use can have `size_bytes`. A file is allocated up to there, durably.
+pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), DiskError> {
+    let opened: io::Result<File> = File::options().read(true).write(path.is_file()).open(path);
+    let file: File = opened.map_err(|source| DiskError::Open {
+        path: path.to_owned(),
+        source,
+    })?;
+    let found_bytes: u64 = size_of(path, &file)?;
+    let disk: Disk = Disk {
+        superblock: read_superblock(path, &file, found_bytes)?,
+        file,
+        path: path.to_owned(),
+        size_bytes: found_bytes,
+        region: 0,
+    };
+    match disk.superblock {
+        own if own.disk != id => Err(disk.refusal(format!("it is not disk {id} any more"))),
+        own if own.device_size == size_bytes => Ok(()),
+        _ => disk.make_room(size_bytes).map(drop),
+    }
+}
+
+impl Disk {
+    /// Takes in what its device has grown by, durably, if it can ([`Superblock::grown`]). No reactor may run on it.
+    pub fn grow(&mut self) -> Result<(), DiskError> {
+        if !has_grown(self.superblock.device_size, self.size_bytes) {
+            return Ok(());
+        }
+        let grown: Superblock = self.make_room(self.size_bytes)?;
+        // The second copy comes first. While the first is torn, it is looked for at the device's new end.
+        self.write_copies(grown, [superblock::second_copy_offset(grown.device_size), 0])
+    }
+
+    /// Returns the superblock for that size.
+    fn make_room(&self, size_bytes: u64) -> Result<Superblock, DiskError> {
+        let grown: Superblock = self.superblock.grown(size_bytes).ok_or_else(|| {
+            self.refusal(format!(
+                "it was not laid out for {}: empty it, and format it again",
+                ByteSize(size_bytes)
+            ))
+        })?;
+        if !is_block_device(&self.path, &self.file)? {
+            self.check_room(size_bytes)?;
+            reserve(&self.path, &self.file, self.superblock.device_size..size_bytes)?;
+            self.file.sync_all().map_err(|source| self.io("flushing", source))?;
+        }
+        Ok(grown)
+    }
+
+    fn refusal(&self, reason: String) -> DiskError {
+        DiskError::Size {
+            path: self.path.clone(),
+            reason,
+        }
+    }
+
+    /// A reservation that fails keeps what it has got, and would leave the filesystem full.
+    fn check_room(&self, size_bytes: u64) -> Result<(), DiskError> {
+        let measure = || -> io::Result<(u64, u64)> {
+            let space: Statvfs = fstatvfs(&self.file)?;
+            Ok((
+                self.file.metadata()?.blocks() * 512,
+                space.blocks_available() * space.fragment_size(),
+            ))
+        };
+        let (allocated, free): (u64, u64) = measure().map_err(|source| self.io("measuring its filesystem", source))?;
+        let missing: u64 = size_bytes.saturating_sub(allocated);
+        if missing == 0 || missing + SPARE_BYTES <= free {
+            return Ok(());
+        }
+        Err(self.refusal(format!(
+            "it needs {} more, and its filesystem has {} free: free up space, or shorten the file",
+            ByteSize(missing + SPARE_BYTES),
+            ByteSize(free)
+        )))
+    }
+}
