@@ -32,8 +32,8 @@ use crate::kubelet;
 use crate::loops;
 use crate::names;
 use crate::programs;
-use crate::read_ahead;
 use crate::sector::SectorSize;
+use crate::{device_nodes, modules, read_ahead};
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
 const HOLDER_PATIENCE: Duration = Duration::from_secs(90);
@@ -74,6 +74,12 @@ impl Kind {
     /// # Errors
     /// Why there is none.
     pub(crate) fn choose(asked: Option<Self>) -> Result<Self, String> {
+        if asked.is_none_or(|kind| kind == Self::Nbd)
+            && Self::Nbd.check().is_err()
+            && let Err(error) = modules::load("nbd")
+        {
+            tracing::info!(%error, "the module nbd was not loaded");
+        }
         if let Some(kind) = asked {
             return kind.check().map(|()| kind);
         }
@@ -81,9 +87,13 @@ impl Kind {
             Ok(()) => return Ok(Self::Nbd),
             Err(missing) => missing,
         };
-        if cairn_ublk::check().is_ok_and(|features| features.can_grow) {
+        if device_nodes::are_automatic() && cairn_ublk::check().is_ok_and(|features| features.can_grow) {
             return Ok(Self::Ublk);
         }
+        tracing::warn!(
+            why = missing,
+            "volumes are attached through FUSE, which is slower than NBD"
+        );
         let second = Self::Fuse.check().map(|()| Self::Fuse);
         second.map_err(|also| format!("this node cannot attach volumes: {missing}; {also}"))
     }

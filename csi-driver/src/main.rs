@@ -17,6 +17,7 @@ mod condition;
 mod controller;
 mod crash;
 mod device;
+mod device_nodes;
 mod engine;
 mod freezer;
 mod health;
@@ -25,6 +26,8 @@ mod keeper;
 mod kind;
 mod kubelet;
 mod loops;
+mod modules;
+mod mounts;
 mod names;
 mod node;
 mod points;
@@ -165,6 +168,9 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     let kind = Kind::choose(settings.device).map_err(|reason| anyhow!(reason))?;
     require_host_pid()?;
     tracing::info!(node = %settings.name, devices = %kind, engines = ?settings.engines, "node");
+    if let Err(error) = std::fs::write(cairn_api::volume_device::file(&settings.nbd_socket), kind.to_string()) {
+        tracing::warn!(%error, "the engine cannot be told the kind of block device");
+    }
     let engines = Engines::new(&settings.engines, PATIENCE);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
     let devices = |dir: &Path, client: &str| {

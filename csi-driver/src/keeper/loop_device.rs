@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +14,10 @@ use super::isolate::Root;
 use super::link::Link;
 use super::plan::Plan;
 use super::{Device, Keeper};
+use crate::device_nodes;
 
+/// Of getting a loop device where `/dev` is a static copy.
+const ATTEMPTS_MAX: u32 = 8;
 /// The folder in which the file is.
 const FOLDER: &str = "volume";
 
@@ -74,10 +77,22 @@ impl Device for LoopDevice {
         if self.is_read_only {
             command.arg("--read-only");
         }
-        let ran = command.arg(&self.early_path).output().context("cannot run losetup")?;
-        if !ran.status.success() {
-            bail!("losetup: {}", String::from_utf8_lossy(&ran.stderr).trim());
-        }
+        command.arg(&self.early_path);
+        let mut attempts: u32 = 0;
+        let ran: Output = loop {
+            // Another process may take that device first, and the next has no node yet.
+            let is_static: bool = !device_nodes::are_automatic();
+            if is_static {
+                device_nodes::provide_free_loop();
+            }
+            let ran: Output = command.output().context("cannot run losetup")?;
+            attempts += 1;
+            match ran.status.success() {
+                true => break ran,
+                false if is_static && attempts < ATTEMPTS_MAX => {}
+                false => bail!("losetup: {}", String::from_utf8_lossy(&ran.stderr).trim()),
+            }
+        };
         keeper.set_device(String::from_utf8_lossy(&ran.stdout).trim());
         Ok(())
     }

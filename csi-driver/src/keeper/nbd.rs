@@ -171,6 +171,7 @@ impl KernelDevice {
         loop {
             let index = self.hand_over(exports)?;
             let path = PathBuf::from(format!("/dev/nbd{index}"));
+            crate::device_nodes::provide(&path);
             keeper.set_device(&path.to_string_lossy());
             match self.growth.wait(exports, pause)? {
                 Woken::Ended => return Ok(()),

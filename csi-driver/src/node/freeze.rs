@@ -16,8 +16,9 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::{NodeService, mounts};
+use super::NodeService;
 use crate::device::Devices;
+use crate::mounts;
 use crate::{freezer, kubelet, names};
 
 const LINE_BYTES_MAX: u64 = 512;

@@ -4,7 +4,6 @@ mod busy;
 mod ephemeral;
 mod filesystem;
 pub(crate) mod freeze;
-mod mounts;
 mod options;
 mod read_only;
 mod room;

@@ -11,8 +11,8 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use tonic::Status;
 
-use super::mounts::{self, Mount};
 use crate::capability::Filesystem;
+use crate::mounts::{self, Mount};
 use crate::programs::run;
 
 /// Options that give all files of a filesystem a label.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
-use super::mounts;
+use crate::mounts;
 use crate::{loops, programs};
 
 /// The read-only device on top of `device`: the one that there is, or a new one.
@@ -26,6 +26,7 @@ pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
         fs::read_to_string(&limit).map_err(|error| Status::internal(format!("{}: {error}", limit.display())))?;
     let sectors: String = format!("--sector-size={}", sector_bytes.trim());
     let options = ["--find", "--show", "--read-only", "--direct-io=on", &sectors];
+    crate::device_nodes::prepare_loop().await;
     let made = programs::run("losetup", &[&options[..], &[&*path]].concat()).await?;
     crate::read_ahead::set(Path::new(made.trim()));
     Ok(PathBuf::from(made.trim()))

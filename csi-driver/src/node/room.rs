@@ -12,7 +12,8 @@ use std::time::Duration;
 use cairn_api::control::Volume;
 use tonic::Status;
 
-use super::{NodeService, mounts, volume};
+use super::{NodeService, volume};
+use crate::mounts;
 use crate::protocol::csi::VolumeUsage;
 
 const NEARLY_FULL: &str = "cairn.storage/nearly-full";

@@ -16,8 +16,9 @@ use cairn_api::control::Volume;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{NodeService, mounts, volume};
+use super::{NodeService, volume};
 use crate::device::Devices;
+use crate::mounts;
 use crate::programs;
 
 /// The label with the Unix time in seconds of the last whole trim.

@@ -14,13 +14,14 @@ use tonic::{Code, Status};
 
 use super::filesystem::MountOptions;
 use super::share::layout;
-use super::{filesystem, mounts, read_only};
+use super::{filesystem, read_only};
 use crate::capability::{Access, Filesystem, Role, Use};
 use crate::controller::size::signed;
 use crate::crash;
 use crate::device::{Device, Devices};
 use crate::engine::Engines;
 use crate::kubelet;
+use crate::mounts;
 use crate::protocol::csi::VolumeUsage;
 use crate::protocol::csi::volume_usage::Unit;
 use crate::sector::SectorSize;
@@ -227,6 +228,10 @@ pub(super) async fn publish(
     let is_block = wanted.access == Access::Block;
     if is_block && wanted.is_read_only {
         device.path = read_only::over(&device.path).await?;
+    }
+    if is_block {
+        // The kubelet puts a loop device of its own on it.
+        crate::device_nodes::prepare_loop().await;
     }
     let numbers = mounts::device_numbers(&device.path).map_err(failed(&device.path))?;
     if !is_block

@@ -87,7 +87,7 @@ const OPERATOR_ROWS: Rows = &[
         "pods",
         "quorums",
     ],
-    &["cache", "metrics", "owners", "pki"],
+    &["cache", "directories", "metrics", "owners", "pki"],
     &["context"],
     &[
         "budgets",
@@ -157,7 +157,8 @@ const CSI_DRIVER_ROWS: Rows = &[
         "read_ahead",
         "sector",
     ],
-    &["capability"],
+    &["modules", "mounts"],
+    &["capability", "device_nodes"],
     &["attach", "condition", "identity", "points", "settings", "topology"],
     &["controller", "health", "keeper", "kubelet"],
     &["device", "freezer", "registration"],

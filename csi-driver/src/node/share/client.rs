@@ -19,7 +19,8 @@ use super::network::{NFS, Network, on_thread};
 use super::peers::Peers;
 use super::route::Route;
 use super::spec::Spec;
-use crate::node::{mounts, options};
+use crate::mounts;
+use crate::node::options;
 
 const PLAN: &str = "plan.json";
 /// The file by which an administrator ends a mount.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::layout::{DATA, RECOVERY, STATE};
 use super::network::{NFS, Network};
 use crate::keeper::isolate;
-use crate::node::mounts;
+use crate::mounts;
 use crate::settings::FileServer;
 
 /// Below Ganesha's root.

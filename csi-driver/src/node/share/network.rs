@@ -12,7 +12,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::sync::oneshot;
 
-use crate::node::mounts;
+use crate::mounts;
 
 /// Where NFS is served in each of these namespaces.
 pub(super) const NFS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 2049));

@@ -28,7 +28,7 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.options.iter().any(|option| option == "ro")
     }
 }
@@ -40,7 +40,9 @@ pub(crate) fn at(path: &Path) -> io::Result<Option<Mount>> {
 
 /// Where the device is to be seen: its filesystem, or its file.
 pub(crate) fn of_device(numbers: (u64, u64), device: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_file = |mount: &Mount| mount.filesystem == "devtmpfs" && mount.root.file_name() == device.file_name();
+    let is_file = |mount: &Mount| {
+        ["devtmpfs", "tmpfs"].contains(&mount.filesystem.as_str()) && mount.root.file_name() == device.file_name()
+    };
     let shown = all()?
         .into_iter()
         .filter(|mount| mount.device == numbers || is_file(mount));
@@ -48,7 +50,7 @@ pub(crate) fn of_device(numbers: (u64, u64), device: &Path) -> io::Result<Vec<Pa
 }
 
 /// Where a device's filesystem was mounted first, as a whole and to be written.
-pub(super) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
+pub(crate) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
     let numbers: (u64, u64) = device_numbers(device).ok()?;
     let first: &Mount = table
         .iter()
@@ -61,11 +63,11 @@ pub(super) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
     (!is_read_only).then(|| first.point.clone())
 }
 
-pub(super) fn all() -> io::Result<Vec<Mount>> {
+pub(crate) fn all() -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read_to_string("/proc/self/mountinfo")?))
 }
 
-pub(super) fn parse(table: &str) -> Vec<Mount> {
+pub(crate) fn parse(table: &str) -> Vec<Mount> {
     let path = |field: &str| PathBuf::from(OsStr::from_bytes(&unescape(field)));
     let options = |field: &str| field.split(',').map(str::to_owned).collect();
     let mount = |line: &str| {
