@@ -12,7 +12,7 @@ mod system;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cairn_support::apt::{
     self, BTRFS_PROGS, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, Package, RSYNC, UTIL_LINUX, XFSPROGS,
 };
@@ -77,6 +77,9 @@ pub struct Options {
     /// The archive to write, in OCI layout. [default: cairn-image.tar in the target directory]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Writes the image's files into a new directory instead, as the Dockerfile does.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["output", "push"])]
+    unpack: Option<PathBuf>,
     /// How Cairn's programs are built.
     #[arg(long, value_enum, default_value_t = Profile::Release)]
     profile: Profile,
@@ -112,7 +115,10 @@ pub fn run(options: &Options) -> Result<()> {
     if options.push.is_some() {
         push::install()?;
     }
-    let inventory = build_variant(options.profile, options.nfs, &output)?;
+    let inventory: Inventory = match &options.unpack {
+        Some(directory) => unpack(options.profile, options.nfs, directory)?,
+        None => build_variant(options.profile, options.nfs, &output)?,
+    };
     if options.list {
         inventory.print();
     }
@@ -129,6 +135,24 @@ pub fn build(profile: Profile, output: &Path) -> Result<Inventory> {
 
 /// The same, or the image for shared filesystems.
 pub fn build_variant(profile: Profile, has_nfs: bool, output: &Path) -> Result<Inventory> {
+    build_and_store(profile, has_nfs, output, |image| image.write(output))
+}
+
+fn unpack(profile: Profile, has_nfs: bool, directory: &Path) -> Result<Inventory> {
+    fs::create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    build_and_store(profile, has_nfs, directory, |image| {
+        image.layers.iter().try_for_each(|layer| layer.unpack(directory))?;
+        Ok("unpacked".to_owned())
+    })
+}
+
+/// `store` returns what is to be said of the result.
+fn build_and_store(
+    profile: Profile,
+    has_nfs: bool,
+    output: &Path,
+    store: impl FnOnce(&Image) -> Result<String>,
+) -> Result<Inventory> {
     apt::ensure(&[&PACKAGES[..], &[GCC]].concat())?;
     let sidecars = go::ensure_built(&[Group::Sidecars], go::Origin::Modules)?;
     let own = build_own(profile)?;
@@ -148,8 +172,7 @@ pub fn build_variant(profile: Profile, has_nfs: bool, output: &Path) -> Result<I
                 &System::open(&cairn_tests::debian::ganesha()?)?,
             )?);
         }
-        let digest = image.write(output)?;
-        activity.say(&digest);
+        activity.say(&store(&image)?);
         Ok(inventory)
     })
 }

@@ -88,6 +88,15 @@ impl Layer {
         written
     }
 
+    /// Puts its files into a directory, over those that are there.
+    pub fn unpack(&self, directory: &Path) -> Result<()> {
+        let mut bytes: Vec<u8> = Vec::new();
+        self.write(&mut bytes)?;
+        let mut archive: tar::Archive<&[u8]> = tar::Archive::new(&bytes);
+        archive.set_preserve_permissions(true);
+        Ok(archive.unpack(directory)?)
+    }
+
     /// Writes it as an archive.
     pub(super) fn write(&self, out: &mut impl Write) -> Result<()> {
         let mut archive = Builder::new(out);
