@@ -34,6 +34,10 @@ spec:
         - jsonPath: .metadata.creationTimestamp
           name: Age
           type: date
+        - jsonPath: .status.volumeDevice
+          name: Volume device
+          priority: 1
+          type: string
         - jsonPath: .status.conditions[?(@.type=="Ready")].message
           name: Message
           priority: 1
@@ -138,6 +142,9 @@ spec:
                         description: Its size in bytes.
                         format: int64
                         type: integer
+                      systemPartition:
+                        description: "Of a partition: another one of its disk that the machine uses."
+                        type: string
                       usable:
                         description: Whether a pool may claim it.
                         type: boolean
@@ -162,6 +169,11 @@ spec:
                       capacity:
                         description: Usable capacity.
                         type: string
+                      filesystemBytes:
+                        description: "Of a file: the size of its filesystem in bytes."
+                        format: int64
+                        nullable: true
+                        type: integer
                       id:
                         description: The id in the disk's superblock. It does not change with the device name.
                         type: string
@@ -172,6 +184,11 @@ spec:
                         default: ""
                         description: The pool that it belongs to.
                         type: string
+                      sizeBytes:
+                        default: 0
+                        description: Its size in bytes.
+                        format: int64
+                        type: integer
                       state:
                         description: "The disk's state: \"ok\", possibly with its fill level, \"recovering\", or \"failed\" with the reason."
                         type: string
@@ -203,6 +220,9 @@ spec:
                 version:
                   default: ""
                   description: The engine's version.
+                  type: string
+                volumeDevice:
+                  description: "How volumes are attached on this node: nbd, ublk or fuse. FUSE is the slowest."
                   type: string
               type: object
           required:

@@ -44,7 +44,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: "A set of disks on which volumes are placed. A pool claims only empty devices, and only with `claim: true` or if `selector.devices` lists them. Deleting this object deletes no data."
+          description: "A set of disks on which volumes are placed. A pool claims only empty devices, and only with `claim: true` or if `selector.devices` lists them. With `directory`, it allocates a file on each node instead. Deleting this object deletes no data."
           properties:
             spec:
               description: Disks on which volumes are placed.
@@ -53,6 +53,38 @@ spec:
                   default: false
                   description: Claim every empty device that matches the selector, now and later. If this is false, only the devices in `selector.devices` are claimed, and the status shows which others would be.
                   type: boolean
+                directory:
+                  description: Allocate a file in a directory of each selected node as its disk, instead of claiming devices.
+                  nullable: true
+                  properties:
+                    path:
+                      description: A directory that exists on the nodes. The default is /var/lib/cairn-pools/POOL, which is created.
+                      maxLength: 256
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                        - message: write an absolute path of letters, digits and ._+@- such as /mnt/data/cairn
+                          rule: self.matches('^(/[A-Za-z0-9_][A-Za-z0-9._+@-]*)+/?$')
+                        - message: "the system, the kubelet or the engine's state is there: choose a path such as /mnt/data/cairn or /var/lib/cairn-pools/NAME"
+                          rule: "!self.matches('^/(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|tmp|usr|var/(run|lock|log|tmp|lib/(cairn|containerd|kubelet)))(/|$)|^/var(/lib)?/?$')"
+                    reserve:
+                      description: "What must stay free in the filesystem when a file is created or enlarged, as a size or a share. The default is 20%: by default, the kubelet evicts pods when less than 15% is free."
+                      maxLength: 12
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                        - message: write a whole number with a unit, such as 10Gi, or a share from 0% to 99%
+                          rule: self.matches('^([0-9]{1,6}(Mi|Gi|Ti|M|G|T)|[0-9]{1,2}%)$')
+                    size:
+                      description: The size of each node's file, such as 100Gi, or a share of its filesystem, such as 50%. It can be raised later, but not lowered.
+                      maxLength: 12
+                      type: string
+                      x-kubernetes-validations:
+                        - message: write a whole number with a unit, such as 100Gi, or a share from 1% to 100%
+                          rule: self.matches('^([1-9][0-9]{0,5}(Mi|Gi|Ti|M|G|T)|[1-9][0-9]?%|100%)$')
+                  required:
+                    - size
+                  type: object
                 regions:
                   description: The number of regions into which newly claimed devices are divided, each with its own thread. A volume's data must fit in one region. By default, only fast devices of 3 TiB or more are divided.
                   format: int32
@@ -96,6 +128,11 @@ spec:
                         type: string
                       maxItems: 64
                       type: array
+                    nodeLabels:
+                      additionalProperties:
+                        type: string
+                      description: Labels that their nodes must have. Disks stay in the pool if a label is removed.
+                      type: object
                     nodes:
                       description: Names of the nodes whose devices match.
                       items:
@@ -108,6 +145,9 @@ spec:
                       type: boolean
                   type: object
               type: object
+              x-kubernetes-validations:
+                - message: "a pool in a directory selects only nodes: remove claim, regions and the selector's fields for devices"
+                  rule: "!has(self.directory) || !((has(self.claim) && self.claim) || has(self.regions) || (has(self.selector) && (has(self.selector.devices) || has(self.selector.models) || has(self.selector.minSize) || has(self.selector.maxSize) || has(self.selector.rotational))))"
             status:
               description: The observed state.
               nullable: true

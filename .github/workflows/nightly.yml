@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         arguments:
-          - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost
+          - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost kube-directories
           - --strict --long kube-pools kube-scale kube-velero kube-throttled
           - --strict --long kube-full
           - --strict --long kube-e2e

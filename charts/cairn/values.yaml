@@ -14,7 +14,7 @@ imagePullSecrets: []
 # Settings for the chart's pods: nodeSelector, tolerations, affinity, priorityClassName, labels, annotations,
 # serviceAccountAnnotations and env. A component's own `pod` adds to these maps, and replaces these lists. Node plugins
 # take no placement or priority from here, the preflight Job only labels and annotations, and engines only
-# serviceAccountAnnotations.
+# serviceAccountAnnotations: theirs are in `cluster.spec.engine`.
 pod: {}
 
 # The kubelet's root directory. k3s: /var/lib/kubelet; k0s: /var/lib/k0s/kubelet; microk8s:
@@ -44,10 +44,12 @@ iscsi:
   # The Secrets with CHAP credentials that Volumes name. The operator may read only these.
   secretNames: []
 
-# StoragePools to create, each with a name and a spec. Without a pool, no disk is touched. This example claims every
-# empty disk of every node:
+# StoragePools to create, each with a name and a spec. Without a pool, no disk is touched. In this example, one pool
+# allocates a file on every node, and the other claims every empty disk:
 #   pools:
 #     - name: default
+#       spec: {directory: {size: 10Gi}}
+#     - name: disks
 #       spec: {claim: true}
 pools: []
 
@@ -173,6 +175,13 @@ dashboard:
     limits: {memory: 256Mi}
   # As the top-level `pod`, for this component.
   pod: {}
+
+# NetworkPolicies that let only metrics, the webhook and changed block tracking reach the chart's pods, and allow all
+# egress. Engines use the host's network, to which no policy applies.
+networkPolicies:
+  enabled: false
+  # The NetworkPolicy peers that may scrape metrics; anyone if empty.
+  metricsFrom: []
 
 # The OpenTelemetry collector to which the CSI driver and the engines send traces of API calls, such as
 # http://collector.monitoring:4317. Tracing is off if this is empty.

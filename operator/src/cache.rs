@@ -3,7 +3,7 @@
 //! A watch lags by milliseconds, and by minutes if its connection dies silently. The cache is therefore good for finding engines and for
 //! reporting. Whoever stops an engine or fences a node first confirms the facts with the API server.
 
-use crate::crds::StorageNode;
+use crate::crds::{StorageCluster, StorageNode, StoragePool};
 
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,6 +31,8 @@ pub(crate) struct Cache {
     pods: Store<Pod>,
     nodes: Store<Node>,
     storage_nodes: Store<StorageNode>,
+    clusters: Store<StorageCluster>,
+    pools: Store<StoragePool>,
     idle_pods: Store<Pod>,
     budgets: Store<PodDisruptionBudget>,
     subscribers: Subscribers,
@@ -54,7 +56,9 @@ impl Cache {
             follow(Api::all(watching.clone()), watcher::Config::default(), trim, || ()),
         );
         let idle = || watcher::Config::default().labels(IDLE_LABELS);
-        let (storage_nodes, idle_pods, budgets) = tokio::join!(
+        let (storage_nodes, clusters, pools, idle_pods, budgets) = tokio::join!(
+            follow(Api::all(watching.clone()), watcher::Config::default(), |_| (), || ()),
+            follow(Api::all(watching.clone()), watcher::Config::default(), |_| (), || ()),
             follow(Api::all(watching.clone()), watcher::Config::default(), |_| (), || ()),
             follow(Api::namespaced(watching.clone(), namespace), idle(), |_| (), || ()),
             follow(Api::namespaced(watching.clone(), namespace), idle(), |_| (), || ())
@@ -63,6 +67,8 @@ impl Cache {
             pods,
             nodes,
             storage_nodes,
+            clusters,
+            pools,
             idle_pods,
             budgets,
             subscribers,
@@ -87,6 +93,14 @@ impl Cache {
 
     pub(crate) fn storage_nodes(&self) -> Vec<Arc<StorageNode>> {
         self.storage_nodes.state()
+    }
+
+    pub(crate) fn cluster(&self) -> Option<Arc<StorageCluster>> {
+        self.clusters.state().pop()
+    }
+
+    pub(crate) fn pools(&self) -> Vec<Arc<StoragePool>> {
+        self.pools.state()
     }
 
     pub(crate) fn idle_pods(&self) -> Vec<Arc<Pod>> {

@@ -65,6 +65,8 @@ pub(crate) struct EnginePod {
     pub(crate) problem: Option<String>,
     /// The DaemonSet's generation when the pod was created.
     pub(crate) generation: u64,
+    /// The directories of its node that it sees.
+    pub(crate) host_paths: Vec<String>,
 }
 
 impl EnginePod {
@@ -74,6 +76,7 @@ impl EnginePod {
         let unscheduled = unscheduled(&status);
         let requests = pod.spec.iter().filter_map(|spec| spec.containers.first());
         let requests = requests.filter_map(|container| container.resources.as_ref()?.requests.as_ref());
+        let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
         let containers = status.container_statuses.unwrap_or_default();
         // Statuses are sorted by name, and the engine's is the first.
         let container = containers.first();
@@ -101,6 +104,9 @@ impl EnginePod {
                 .annotations()
                 .get(CONFIG_ANNOTATION)
                 .and_then(|configuration| network_in(configuration)),
+            host_paths: volumes
+                .filter_map(|volume| Some(volume.host_path.as_ref()?.path.clone()))
+                .collect(),
             shares_key: mounts_shared_secret(pod),
             requests: requests
                 .flatten()
@@ -340,14 +346,14 @@ pub(crate) async fn ask(context: &Context, address: &str) -> Result<NodeInfo, Fa
 }
 
 /// The block devices of an engine's machine.
-pub(crate) async fn devices(context: &Context, address: &str) -> Result<Vec<control::Device>, Failure> {
+pub(crate) async fn devices(context: &Context, address: &str) -> Result<control::ListDevicesReply, Failure> {
     let engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     engines
         .ask(address, "the engine cannot list its devices", async |client| {
             client
                 .list_devices(control::ListDevicesRequest {})
                 .await
-                .map(|reply| reply.into_inner().devices)
+                .map(Response::into_inner)
         })
         .await
 }

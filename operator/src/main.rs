@@ -34,6 +34,7 @@ mod conditions;
 mod context;
 mod crds;
 mod defaults;
+mod directories;
 mod drain;
 mod engines;
 mod error;

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test")]
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -161,6 +162,40 @@ fn every_pod_takes_the_common_values_and_its_own() {
 }
 
 #[test]
+fn network_policies_admit_every_port_that_a_pod_or_a_service_declares() {
+    let api: &str = "cbt.storage.k8s.io/v1beta1/SnapshotMetadataService";
+    let values: &str =
+        "networkPolicies.enabled=true,dashboard.enabled=true,scheduling.preferReplicaNodes=true,crds.install=false";
+    let Some(output) = template(&["--api-versions", api, "--set", values]) else {
+        return skip("it needs Helm");
+    };
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    let (mut declared, mut admitted): (BTreeSet<String>, BTreeSet<String>) = Default::default();
+    for object in &objects {
+        let spec: &Value = &object["spec"];
+        let (set, selector, holders, field) = match object["kind"].as_str().unwrap() {
+            "NetworkPolicy" => (
+                &mut admitted,
+                &spec["podSelector"]["matchLabels"],
+                items(&spec["ingress"]),
+                "port",
+            ),
+            "Service" => (&mut declared, &spec["selector"], vec![spec.clone()], "port"),
+            _ => (
+                &mut declared,
+                &spec["selector"]["matchLabels"],
+                items(&spec["template"]["spec"]["containers"]),
+                "containerPort",
+            ),
+        };
+        let ports = holders.iter().flat_map(|holder| items(&holder["ports"]));
+        set.extend(ports.map(|port| format!("{} {}", selector["app.kubernetes.io/component"], port[field])));
+    }
+    assert_eq!((&declared, declared.len()), (&admitted, 6));
+}
+
+#[test]
 fn helm_finds_nothing_wrong_with_the_chart() {
     let Some(output) = helm(&["lint", "--strict"], &[]) else {
         return skip("it needs Helm");
@@ -187,6 +222,14 @@ fn values_that_cannot_be_are_refused_by_name() {
         ("pools[0].name=a,pools[0].spec.claims=true", "claims"),
         ("pools[0].name=a,pools[0].spec.selector.devices={sdb}", "devices"),
         ("pools[0].name=a,pools[0].spec.selector.minSize=1 TB", "minSize"),
+        ("pools[0].name=a,pools[0].spec.directory.size=10 GB", "size"),
+        ("pools[0].name=a,pools[0].spec.directory.path=/mnt/a", "size"),
+        (
+            "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[0].spec.directory.path=/mnt/../etc",
+            "path",
+        ),
+        ("cluster.spec.engine.bufferMiB=1", "bufferMiB"),
+        ("cluster.spec.failover.delaySeconds=5", "delaySeconds"),
         ("operator.pod.toleration[0].key=a", "toleration"),
         ("csi.node.pod.nodeSelector.disks=fast", "nodeSelector"),
     ] {

@@ -10,6 +10,30 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- $isOpenShift := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- if $isOpenShift }}
+{{- /* The chart's own accounts do not exist yet. */}}
+{{- $hook := dict "helm.sh/hook" "pre-install" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cairn-preflight
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+  annotations: {{ toJson $hook }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: cairn-preflight
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+  annotations: {{ toJson $hook }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:openshift:scc:privileged"}
+subjects:
+  - {kind: ServiceAccount, name: cairn-preflight, namespace: {{ .Release.Namespace }}}
+---
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -29,6 +53,9 @@ spec:
       {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}
     spec:
       restartPolicy: Never
+      {{- if $isOpenShift }}
+      serviceAccountName: cairn-preflight
+      {{- end }}
       automountServiceAccountToken: false
       hostNetwork: true
       hostPID: true

@@ -8,9 +8,9 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Resource, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::build::Built;
+use super::build::{Built, ENGINE};
 use super::dereference::ObservedCluster;
 use super::formation::{self, Formation};
 use super::replacement::Replacement;
@@ -39,19 +39,36 @@ pub(super) struct Applied {
 pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Built) -> Result<Applied, Error> {
     context.apply::<Service>(MANAGER, &built.service).await?;
     built.placement.keep(context).await?;
-    let engines: DaemonSet = context.apply(MANAGER, &built.engines).await?;
-    built.placement.release(context).await?;
+    let (engines, invalid): (Option<DaemonSet>, Option<String>) = apply_engines(context, &built.engines).await?;
+    if invalid.is_none() {
+        built.placement.release(context).await?;
+    }
     show_nodes(context, seen).await?;
     rejoin(context, seen).await;
     let refusal = form(context, seen, &built.formation).await.err();
-    let replacement = upgrade::step(context, seen, &built.engines, built.replacement).await?;
+    let next: Replacement = invalid.map_or(built.replacement, Replacement::Refused);
+    let replacement = upgrade::step(context, seen, &built.engines, next).await?;
     Ok(Applied {
         placed: built.placed,
-        nodes_wanted: engines.status.map_or(0, |status| status.desired_number_scheduled),
+        nodes_wanted: engines
+            .and_then(|own| own.status)
+            .map_or(0, |status| status.desired_number_scheduled),
         formation: built.formation,
         refusal,
         replacement,
     })
+}
+
+/// Returns the DaemonSet, and why it is still the old one if Kubernetes or an admission policy refuses the new.
+async fn apply_engines(context: &Context, wanted: &Value) -> Result<(Option<DaemonSet>, Option<String>), Error> {
+    match context.apply(MANAGER, wanted).await {
+        Ok(engines) => Ok((Some(engines), None)),
+        Err(Error::Kube(kube::Error::Api(status))) if matches!(status.code, 400 | 403 | 422) => {
+            let all: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
+            Ok((all.get_opt(ENGINE).await?, Some(status.message)))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Lets reinstalled nodes find their identity. Most engines that are asked are new instead, and refuse.
@@ -61,7 +78,7 @@ async fn rejoin(context: &Context, seen: &ObservedCluster) {
         let engines = context
             .certificates
             .engines(vec![address.to_owned()], REJOINING_TIME_MAX);
-        match joining::rejoin(&engines, id, address, &[]).await {
+        match joining::rejoin(&engines, id, address, &seen.directories).await {
             Ok(()) => tracing::info!(address, "a reinstalled node has taken its identity from its disks"),
             Err(refusal) => tracing::debug!(address, ?refusal, "an engine does not rejoin"),
         }
@@ -82,7 +99,7 @@ async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) 
             // One that is refused must not hold up those behind it.
             let mut refusal = Ok(());
             for address in addresses {
-                let told = joining::tell(&engines, cluster, address, &[]).await;
+                let told = joining::tell(&engines, cluster, address, &seen.directories).await;
                 refusal = refusal.and(told.map(|_| ()));
             }
             refusal

@@ -7,12 +7,13 @@ use super::dereference::ObservedCluster;
 use super::encryption;
 use super::formation::{self, Formation};
 use super::identity;
-use super::memory;
 use super::placement::{self, Placement};
 use super::replacement::{self, Replacement};
 use super::validate::Settings;
+use super::{requests, tuning};
 use crate::conditions::Finding;
 use crate::context::Error;
+use crate::directories;
 use crate::engines::{CONFIG_ANNOTATION, CONTROL_PORT, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
 use crate::pki::host::INSTALLED_DIR;
@@ -50,6 +51,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     let is_closed = seen.pods.iter().all(|pod| pod.is_certified);
     let surroundings = Surroundings {
         is_closed,
+        directories: &seen.directories,
         // Where nodes have IPv6 first, as on clusters without IPv4. It takes IPv4, too.
         any_address: if seen.nodes.iter().any(prefers_ipv6) {
             "[::]"
@@ -63,10 +65,10 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     // Where engines run is no reason to replace one.
     template["spec"]["affinity"] = placement::affinity(settings);
     // Nor is this variable: the request that it repeats is part of the hash.
-    memory::pass_request(&mut template);
+    requests::pass_request(&mut template);
     let mut engines_meta: Value = meta(ENGINE);
-    if let Some(default) = &seen.default_memory {
-        engines_meta["annotations"] = json!({memory::ANNOTATION: default});
+    for (resource, default) in &seen.default_requests {
+        engines_meta["annotations"][requests::annotation(resource)] = json!(default);
     }
     let placement = placement::next(settings, seen);
     Ok(Built {
@@ -96,7 +98,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
 }
 
 /// An upgrade of the operator alone replaces no engine whose image is pinned.
-fn template_hash(settings: &Settings, surroundings: Surroundings) -> Result<String, Error> {
+fn template_hash(settings: &Settings, surroundings: Surroundings<'_>) -> Result<String, Error> {
     let settings: Settings = Settings {
         operator_image: String::new(),
         ..settings.clone()
@@ -110,11 +112,13 @@ fn labels() -> Value {
 
 /// What engines find around them.
 #[derive(Clone, Copy)]
-struct Surroundings {
+struct Surroundings<'a> {
     /// Everybody has a certificate.
     is_closed: bool,
     /// Where to listen for everybody.
     any_address: &'static str,
+    /// Where pools have files.
+    directories: &'a [String],
 }
 
 fn prefers_ipv6(node: &Node) -> bool {
@@ -127,8 +131,10 @@ fn prefers_ipv6(node: &Node) -> bool {
 }
 
 /// One configuration for all engines; a node's name and address come from its pod's environment.
-fn configuration(settings: &Settings, surroundings: Surroundings) -> String {
-    let Surroundings { is_closed, any_address } = surroundings;
+fn configuration(settings: &Settings, surroundings: Surroundings<'_>) -> String {
+    let Surroundings {
+        is_closed, any_address, ..
+    } = surroundings;
     let unprotected = if is_closed { "[\"metrics\"]" } else { "true" };
     let seeds = format!("{SERVICE}.{}.svc:{CONTROL_PORT}", settings.namespace);
     // Engines of earlier releases refuse these keys.
@@ -137,6 +143,7 @@ fn configuration(settings: &Settings, surroundings: Surroundings) -> String {
         .iter()
         .map(|seconds| format!("usage_interval_s = {seconds}\n"))
         .collect();
+    let tuned: String = tuning::top_level(&settings.engine);
     let network: String = match &settings.replication_network[..] {
         [] => String::new(),
         all => format!("network = {}\n", json!(all)),
@@ -151,8 +158,7 @@ name = "node"
 data_dir = "/var/lib/cairn"
 allow_insecure_network = {unprotected}
 # Linux gives a filesystem up that is refused a write.
-full_wait_s = 60
-{usage}
+{tuned}{usage}
 [tls]
 certificate = "{INSTALLED_DIR}/{{name}}.certificate.pem"
 key = "{INSTALLED_DIR}/{{name}}.key.pem"
@@ -175,13 +181,14 @@ listen = "{any_address}:{METRICS_PORT}"
 
 [log]
 level = "{}"
-{}"#,
+{}{}"#,
         settings.log_level,
+        tuning::after_log(&settings.engine),
         encryption::configuration(settings.encryption.as_ref()),
     )
 }
 
-fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Error> {
+fn template(settings: &Settings, surroundings: Surroundings<'_>) -> Result<Value, Error> {
     let secrets: Vec<Value> = settings
         .image_pull_secrets
         .iter()
@@ -200,8 +207,9 @@ fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Er
         host_path("dev", "/dev", "Directory"),
         host_path("sys", "/sys", "Directory"),
     ];
-    let volumes = [volumes, identity::volumes(), secrets_shown].concat();
-    Ok(json!({
+    let (pool_volumes, pool_mounts): (Vec<Value>, Vec<Value>) = directories::volumes(surroundings.directories);
+    let volumes = [volumes, identity::volumes(), secrets_shown, pool_volumes].concat();
+    let mut template: Value = json!({
         "metadata": {"labels": labels(), "annotations": {
             CONFIG_ANNOTATION: configuration(settings, surroundings),
             "kubectl.kubernetes.io/default-container": "engine",
@@ -220,13 +228,15 @@ fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Er
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": 30,
             "initContainers": identity::init_containers(&settings.operator_image, &settings.resources),
-            "containers": [container(settings)?, identity::sidecar(&settings.operator_image, &settings.resources)],
+            "containers": [container(settings, pool_mounts)?, identity::sidecar(&settings.operator_image, &settings.resources)],
             "volumes": volumes,
         },
-    }))
+    });
+    tuning::apply_to_pod(&settings.engine, &mut template);
+    Ok(template)
 }
 
-fn container(settings: &Settings) -> Result<Value, Error> {
+fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Error> {
     let mounts = vec![
         json!({"name": "config", "mountPath": "/etc/cairn", "readOnly": true}),
         json!({"name": identity::VOLUME, "mountPath": INSTALLED_DIR, "readOnly": true}),
@@ -245,7 +255,7 @@ fn container(settings: &Settings) -> Result<Value, Error> {
         environment.push(json!({"name": "OTEL_EXPORTER_OTLP_ENDPOINT", "value": endpoint}));
     }
     let (_, secrets) = encryption::volumes(settings.encryption.as_ref());
-    let mounts = [mounts, secrets].concat();
+    let mounts = [mounts, secrets, pool_mounts].concat();
     Ok(json!({
         "name": "engine",
         "image": settings.image,
@@ -284,6 +294,7 @@ mod tests {
         let closed = Surroundings {
             is_closed: true,
             any_address: "0.0.0.0",
+            directories: &[],
         };
         let hash_of = |settings: &Settings| template_hash(settings, closed).unwrap();
         let first = hash_of(&settings);
@@ -310,11 +321,11 @@ mod tests {
     #[test]
     fn the_daemon_set_keeps_its_default_request_and_passes_the_request_on() {
         let seen: ObservedCluster = ObservedCluster {
-            default_memory: Some("512Mi".to_owned()),
+            default_requests: [("memory", "512Mi".to_owned()), ("cpu", "250m".to_owned())].into(),
             ..ObservedCluster::default()
         };
         let engines: DaemonSet = serde_json::from_value(build(&Settings::default(), &seen).unwrap().engines).unwrap();
-        assert_eq!(memory::kept_default(&engines.metadata), seen.default_memory);
+        assert_eq!(requests::kept_defaults(&engines.metadata), seen.default_requests);
         let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][3];
         assert_eq!(variable["name"], "CAIRN_MEMORY_BUDGET");
         assert_eq!(variable["valueFrom"]["resourceFieldRef"]["resource"], "requests.memory");

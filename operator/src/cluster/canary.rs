@@ -17,6 +17,7 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
+use crate::directories;
 use crate::engines::{CONFIG_ANNOTATION, EnginePod, MILLI, TEMPLATE_ANNOTATION, data_setting, network_in};
 use crate::hash::hash;
 use crate::pods;
@@ -269,6 +270,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
             "securityContext": pods::restricted(),
         }],
     }});
+    add_dependencies(&mut trial, spec);
     // A pinned engine's pod also needs the operator's image.
     let helper: &Value = &spec["initContainers"][0]["image"];
     if *helper != container["image"] {
@@ -285,6 +287,32 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         trial["spec"]["hostNetwork"] = json!(true);
     }
     trial
+}
+
+/// Gives the trial what the engine's pod `spec` cannot start without.
+fn add_dependencies(trial: &mut Value, spec: &Value) {
+    let container: &Value = &spec["containers"][0];
+    // A container does not start without the Secrets and ConfigMaps that its environment names.
+    let is_reference = |variable: &&Value| {
+        ["secretKeyRef", "configMapKeyRef"]
+            .iter()
+            .any(|kind| variable["valueFrom"].get(kind).is_some())
+    };
+    let references: Vec<&Value> = container["env"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(is_reference)
+        .collect();
+    if !references.is_empty() {
+        trial["spec"]["containers"][0]["env"] = json!(references);
+    }
+    // A node may be unable to create or mount a pool's directory.
+    let volumes: Vec<Value> = directories::among(&spec["volumes"]);
+    if !volumes.is_empty() {
+        trial["spec"]["volumes"] = json!(volumes);
+        trial["spec"]["containers"][0]["volumeMounts"] = json!(directories::among(&container["volumeMounts"]));
+    }
 }
 
 /// With a replication network, the node also needs an address in it.

@@ -13,13 +13,14 @@ use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
 use super::build::ENGINE;
+use super::placement;
+use super::requests::{self, Defaults};
 use super::validate::validate;
-use super::{memory, placement};
 use crate::context::{Context, Error};
 use crate::crds::StorageCluster;
 use crate::engines::{self, EnginePod};
 use crate::health::{self, Heard};
-use crate::{failover, owners};
+use crate::{directories, failover, owners};
 
 /// The time that engines have to say what cluster they are.
 const CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -32,8 +33,10 @@ pub(super) struct ObservedCluster {
     pub(super) owners: Vec<OwnerReference>,
     /// Why Kubernetes makes no pod for an engine, as far as it said.
     pub(super) pods_refused: Option<String>,
-    /// The engines' memory request, unless the spec has one.
-    pub(super) default_memory: Option<String>,
+    /// The engines' requests, unless the spec has them.
+    pub(super) default_requests: Defaults,
+    /// Where pools have, or are to have, files.
+    pub(super) directories: Vec<String>,
     /// The nodes of Kubernetes.
     pub(super) nodes: Vec<Node>,
     /// What each engine that answers says, by its address.
@@ -110,7 +113,8 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         None
     };
     Ok(ObservedCluster {
-        default_memory: default_memory(context, object, &nodes).await?,
+        default_requests: default_requests(context, object, &nodes).await?,
+        directories: directories::in_use(&context.cache.pools(), &context.cache.storage_nodes()),
         pods,
         pods_refused,
         nodes,
@@ -142,22 +146,22 @@ async fn status(context: &Context, pods: &[EnginePod], members: Vec<String>) -> 
     Some((cluster, heard))
 }
 
-async fn default_memory(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Option<String>, Error> {
+async fn default_requests(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Defaults, Error> {
     let daemon_sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
     if let Some(existing) = daemon_sets.get_opt(ENGINE).await? {
-        return Ok(memory::kept_default(&existing.metadata));
+        return Ok(requests::kept_defaults(&existing.metadata));
     }
     let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let ranges: Option<Vec<LimitRange>> = match ranges.list(&ListParams::default()).await {
         Ok(list) => Some(list.items),
         Err(error) => {
-            tracing::warn!(%error, "cannot list LimitRanges: engines get no default memory request");
+            tracing::warn!(%error, "cannot list LimitRanges: engines get no default requests");
             None
         }
     };
     let is_founded: bool = object.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
-    let selected: Vec<Node> = placement::selected(&validate(object, &context.args, None), nodes);
-    Ok(memory::new_default(is_founded, ranges.as_deref(), &selected))
+    let selected: Vec<Node> = placement::selected(&validate(object, &context.args, &Defaults::new()), nodes);
+    Ok(requests::new_defaults(is_founded, ranges.as_deref(), &selected))
 }
 
 /// From the cache, unless the spec has changed: a new selector must not reach the DaemonSet before every engine is pinned.

@@ -64,7 +64,7 @@ pub(super) fn next(
         return Formation::Wait {
             reason: "WaitingForDisks",
             message: format!(
-                "{} of {members} nodes have a disk. A StoragePool with `claim: true` or with named devices gives them some; `kubectl describe storagenodes` shows their devices. With fewer nodes, set spec.members to 1",
+                "{} of {members} nodes have a disk. A StoragePool with a directory, `claim: true` or named devices gives them some; `kubectl describe storagenodes` shows their devices. With fewer nodes, set spec.members to 1",
                 with_disks.len()
             ),
             needs_somebody: false,

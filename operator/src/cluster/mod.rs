@@ -15,11 +15,12 @@ mod dereference;
 mod encryption;
 mod formation;
 mod identity;
-mod memory;
 mod placement;
 mod relay;
 mod replacement;
 mod report;
+mod requests;
+mod tuning;
 mod upgrade;
 mod validate;
 mod volumes;
@@ -64,7 +65,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn reconcile(cluster: Arc<StorageCluster>, context: Arc<Context>) -> Result<Action, Error> {
     let seen = dereference::dereference(&context, &cluster).await?;
-    let settings = validate::validate(&cluster, &context.args, seen.default_memory.as_deref());
+    let settings = validate::validate(&cluster, &context.args, &seen.default_requests);
     let built = build::build(&settings, &seen)?;
     let applied = apply::apply(&context, &seen, built).await?;
     Ok(Action::requeue(

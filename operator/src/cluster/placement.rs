@@ -8,7 +8,8 @@
 //! - Every node that is selected or runs an engine is labelled before the DaemonSet changes, also after a release without the label.
 //! - On a node that is no longer selected, the label is set to `false`, which stops the engine. This happens one node at a time, and only
 //!   if no volume, pod or replica of the catalogue needs the engine.
-//! - The chart's node plugin runs where the label is `true`.
+//! - The chart's node plugin runs where the label is `true`. A node gets it only once it has a kubelet: a plugin's pod that never starts
+//!   would hold up the upgrade of the others.
 //! - The DaemonSet tolerates every taint. Taints that `spec.tolerations`, if set, does not cover keep new engines away and evict none.
 
 use std::collections::BTreeMap;
@@ -42,6 +43,8 @@ struct Place {
     /// The label's value.
     label: Option<String>,
     has_pod: bool,
+    /// It is not ready, and no kubelet has ever taken its engine's pod.
+    lacks_kubelet: bool,
 }
 
 /// What is to be done about engines that run, or do not, where they should.
@@ -84,6 +87,11 @@ pub(super) fn next(settings: &Settings, seen: &ObservedCluster) -> Placement {
                 .pods
                 .iter()
                 .any(|pod| pod.node == node.name_any() && !is_stuck(pod)),
+            lacks_kubelet: !failover::is_ready(node)
+                && !seen
+                    .pods
+                    .iter()
+                    .any(|pod| pod.node == node.name_any() && pod.address.is_some()),
         })
         .collect();
     let is_founded = seen.known_id.is_some() || seen.answers.iter().any(|(_, node)| !node.cluster_id.is_empty());
@@ -118,6 +126,7 @@ fn decide(places: &[Place], is_moving: bool, need: impl Fn(&str) -> Option<Strin
                 None if placement.release.is_none() && !is_moving => placement.release = Some(place.name.clone()),
                 None => {}
             },
+            (None, _) if place.lacks_kubelet => {}
             (_, true) => placement.keep.push(place.name.clone()),
             (_, false) if place.has_pod => placement.keep.push(place.name.clone()),
             (_, false) => {}
@@ -276,11 +285,24 @@ mod tests {
             is_selected,
             label: Some(label.to_owned()).filter(|label| !label.is_empty()),
             has_pod,
+            lacks_kubelet: false,
         }
     }
 
     fn nothing(_: &str) -> Option<String> {
         None
+    }
+
+    #[test]
+    fn a_node_is_labelled_only_once_it_has_a_kubelet() {
+        let absent: Place = Place {
+            lacks_kubelet: true,
+            ..place("a", true, "", true)
+        };
+        assert_eq!(
+            decide(&[absent, place("b", true, "", true)], false, nothing).keep,
+            ["b"]
+        );
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) enum Replacement {
     Wait { outdated: usize, why: String },
     /// The spec allows no further one.
     Paused { outdated: usize },
+    /// Kubernetes refuses the new DaemonSet, for this reason.
+    Refused(String),
 }
 
 /// Decides. `template` is the hash that pods should have. Nobody waits for an engine that is no member, since it may never start or stop.

@@ -194,6 +194,12 @@ fn up_to_date(replacement: &Replacement) -> Finding {
                 "{outdated} engines stay as they are: raise or remove pauseUpgradeAfter to go on, or undo the change to roll back"
             ),
         ),
+        Replacement::Refused(why) => Finding::new(
+            about,
+            State::Bad,
+            "SpecRefused",
+            format!("the engines stay as they are: {why}"),
+        ),
         Replacement::Wait { outdated, why } => {
             let message = format!("{outdated} engines are to be replaced, and wait: {why}");
             Finding::new(about, State::Underway, "EnginesOutdated", message)

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
-use super::memory;
+use super::requests::{self, Defaults};
 use crate::args::OperatorArgs;
-use crate::crds::{Encryption, StorageCluster};
+use crate::crds::{Encryption, EngineSpec, StorageCluster};
 
 /// What engines are to be like.
 #[derive(Debug, Clone, Default)]
@@ -28,9 +28,10 @@ pub(super) struct Settings {
     pub(super) replication_network: Vec<String>,
     pub(super) pause_after: Option<u16>,
     pub(super) usage_interval_s: Option<u16>,
+    pub(super) engine: EngineSpec,
 }
 
-pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_memory: Option<&str>) -> Settings {
+pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, defaults: &Defaults) -> Settings {
     let spec = object.spec.clone();
     Settings {
         members: usize::try_from(spec.members).unwrap_or(1),
@@ -39,7 +40,7 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_mem
         image_pull_secrets: spec.image_pull_secrets,
         node_selector: spec.node_selector,
         tolerations: spec.tolerations,
-        resources: memory::with_default(spec.resources.unwrap_or_default(), default_memory),
+        resources: requests::with_defaults(spec.resources.unwrap_or_default(), defaults),
         log_level: spec.log_level,
         namespace: args.namespace.clone(),
         encryption: spec.encryption,
@@ -48,5 +49,6 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_mem
         replication_network: spec.replication_network,
         pause_after: spec.pause_upgrade_after,
         usage_interval_s: spec.usage_interval_seconds,
+        engine: spec.engine.unwrap_or_default(),
     }
 }

@@ -7,6 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
+use super::{EngineSpec, FailoverSpec};
+
 /// A cluster of storage engines, one on each node. Deleting this object removes neither data nor the engines' membership.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
@@ -59,8 +61,8 @@ pub(crate) struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub(crate) replaceable_nodes: Option<Vec<BTreeMap<String, String>>>,
-    /// Resource requests and limits of each engine. Half of the memory request caches block maps. If no memory is set, a
-    /// new installation requests an eighth of the smallest node's, at most 2Gi.
+    /// Resource requests and limits of each engine. Half of the memory request caches block maps. Unless they are set, a
+    /// new installation requests an eighth of the smallest node's memory and CPU, at most 2Gi and 500m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resources: Option<ResourceRequirements>,
     /// Log level of the engines: error, warn, info, debug or trace.
@@ -100,6 +102,12 @@ pub(crate) struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 3600))]
     pub(crate) usage_interval_seconds: Option<u16>,
+    /// Settings of the engines and of their pods. A change replaces the engines, one at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) engine: Option<EngineSpec>,
+    /// What the operator does about the pods of a failed node. A change holds at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failover: Option<FailoverSpec>,
 }
 
 /// The services that wrap the keys of encrypted volumes.
@@ -191,6 +199,8 @@ impl Default for StorageClusterSpec {
             replication_network: Vec::new(),
             pause_upgrade_after: None,
             usage_interval_seconds: None,
+            engine: None,
+            failover: None,
         }
     }
 }

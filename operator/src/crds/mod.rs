@@ -12,6 +12,7 @@ mod backup;
 mod branch;
 mod cluster;
 mod copy;
+mod engine;
 mod node;
 mod pool;
 mod quota;
@@ -36,10 +37,11 @@ pub(crate) use cluster::StorageClusterSpec;
 pub(crate) use cluster::Vault;
 pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterStatus};
 pub(crate) use copy::{InitialRole, VolumeCopy, VolumeCopyStatus};
+pub(crate) use engine::{EngineSpec, FailoverSpec};
 pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
-pub(crate) use pool::{ClaimedDevice, DeviceSelector, StoragePool, StoragePoolStatus};
+pub(crate) use pool::{ClaimedDevice, DeviceSelector, PoolDirectory, StoragePool, StoragePoolStatus};
 pub(crate) use quota::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 pub(crate) use revert::{VolumeRevert, VolumeRevertStatus};
 #[cfg(test)]

@@ -32,6 +32,12 @@ use serde::{Deserialize, Serialize};
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
+        name = "Volume device",
+        type_ = "string",
+        json_path = ".status.volumeDevice",
+        priority = 1
+    ),
+    printcolumn(
         name = "Message",
         type_ = "string",
         json_path = ".status.conditions[?(@.type==\"Ready\")].message",
@@ -71,6 +77,9 @@ pub(crate) struct StorageNodeStatus {
     /// The number of devices that a pool could claim.
     #[serde(default)]
     pub(crate) devices_free: i64,
+    /// How volumes are attached on this node: nbd, ublk or fuse. FUSE is the slowest.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) volume_device: String,
     /// The disks that the engine uses.
     #[serde(default)]
     pub(crate) disks: Vec<DiskStatus>,
@@ -82,6 +91,11 @@ pub(crate) struct StorageNodeStatus {
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,
+}
+
+impl StorageNodeStatus {
+    /// The reason of the condition `Ready` while an engine's pod is there and the engine does not answer.
+    pub(crate) const SILENT: &str = "EngineSilent";
 }
 
 /// A disk that the engine uses.
@@ -101,6 +115,12 @@ pub(crate) struct DiskStatus {
     pub(crate) capacity: String,
     /// Used space.
     pub(crate) used: String,
+    /// Its size in bytes.
+    #[serde(default)]
+    pub(crate) size_bytes: i64,
+    /// Of a file: the size of its filesystem in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) filesystem_bytes: Option<i64>,
 }
 
 /// A block device of the machine.
@@ -137,6 +157,9 @@ pub(crate) struct DeviceStatus {
     /// Whether it was removed or replaced as a disk of this cluster. Pools pass it over until it is formatted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) removed: bool,
+    /// Of a partition: another one of its disk that the machine uses.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) system_partition: String,
     /// Why the device cannot be claimed, or only by name.
     #[serde(default)]
     pub(crate) reason: String,

@@ -1,6 +1,8 @@
-//! `StoragePool`: selects the devices that become disks for volumes.
+//! `StoragePool`: selects the devices that become disks for volumes, or names a directory for a disk on each node.
 //!
 //! A device is claimed only if the spec sets `claim` or lists it by path.
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
@@ -16,7 +18,7 @@ use serde::{Deserialize, Serialize};
     category = "cairn",
     status = "StoragePoolStatus",
     derive = "PartialEq",
-    doc = "A set of disks on which volumes are placed. A pool claims only empty devices, and only with `claim: true` or if `selector.devices` lists them. Deleting this object deletes no data.",
+    doc = "A set of disks on which volumes are placed. A pool claims only empty devices, and only with `claim: true` or if `selector.devices` lists them. With `directory`, it allocates a file on each node instead. Deleting this object deletes no data.",
     validation = Rule::new("self.metadata.name.size() <= 63").message("the name of a pool has at most 63 characters"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status"),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
@@ -29,7 +31,12 @@ use serde::{Deserialize, Serialize};
 )]
 #[cfg_attr(test, kube(cel))]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.directory) || !((has(self.claim) && self.claim) || has(self.regions) || (has(self.selector) && (has(self.selector.devices) || has(self.selector.models) || has(self.selector.minSize) || has(self.selector.maxSize) || has(self.selector.rotational))))")
+    .message("a pool in a directory selects only nodes: remove claim, regions and the selector's fields for devices"))]
 pub(crate) struct StoragePoolSpec {
+    /// Allocate a file in a directory of each selected node as its disk, instead of claiming devices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<PoolDirectory>,
     /// Claim every empty device that matches the selector, now and later. If this is false, only the devices in
     /// `selector.devices` are claimed, and the status shows which others would be.
     #[serde(default)]
@@ -42,6 +49,32 @@ pub(crate) struct StoragePoolSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 8))]
     pub(crate) regions: Option<i32>,
+}
+
+/// Where a pool's files are, and how large.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PoolDirectory {
+    /// A directory that exists on the nodes. The default is /var/lib/cairn-pools/POOL, which is created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    #[x_kube(validation = Rule::new("self.matches('^(/[A-Za-z0-9_][A-Za-z0-9._+@-]*)+/?$')")
+        .message("write an absolute path of letters, digits and ._+@- such as /mnt/data/cairn"))]
+    #[x_kube(validation = Rule::new("!self.matches('^/(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|tmp|usr|var/(run|lock|log|tmp|lib/(cairn|containerd|kubelet)))(/|$)|^/var(/lib)?/?$')")
+        .message("the system, the kubelet or the engine's state is there: choose a path such as /mnt/data/cairn or /var/lib/cairn-pools/NAME"))]
+    pub(crate) path: Option<String>,
+    /// The size of each node's file, such as 100Gi, or a share of its filesystem, such as 50%. It can be raised later, but not lowered.
+    #[schemars(length(max = 12))]
+    #[x_kube(validation = Rule::new("self.matches('^([1-9][0-9]{0,5}(Mi|Gi|Ti|M|G|T)|[1-9][0-9]?%|100%)$')")
+        .message("write a whole number with a unit, such as 100Gi, or a share from 1% to 100%"))]
+    pub(crate) size: String,
+    /// What must stay free in the filesystem when a file is created or enlarged, as a size or a share. The default is 20%: by default,
+    /// the kubelet evicts pods when less than 15% is free.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 12))]
+    #[x_kube(validation = Rule::new("self.matches('^([0-9]{1,6}(Mi|Gi|Ti|M|G|T)|[0-9]{1,2}%)$')")
+        .message("write a whole number with a unit, such as 10Gi, or a share from 0% to 99%"))]
+    pub(crate) reserve: Option<String>,
 }
 
 /// Selects devices.
@@ -58,6 +91,9 @@ pub(crate) struct DeviceSelector {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1024))]
     pub(crate) nodes: Vec<String>,
+    /// Labels that their nodes must have. Disks stay in the pool if a label is removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) node_labels: BTreeMap<String, String>,
     /// Device models, with `*` as a wildcard: "Samsung SSD 9*".
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]

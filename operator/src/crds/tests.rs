@@ -167,3 +167,52 @@ fn what_could_be_mistaken_is_quoted_and_blocks_are_indented() {
         );
     }
 }
+
+#[test]
+fn a_pool_in_a_directory_keeps_off_the_system_and_off_devices() {
+    let is_valid = |spec: Value| {
+        StoragePool::new("p", serde_json::from_value(spec).unwrap())
+            .validate_cel()
+            .is_ok()
+    };
+    let at = |path: &str| {
+        is_valid(json!({"directory": {"path": path, "size": "50%"}, "selector": {"nodeLabels": {"a": "b"}}}))
+    };
+    for path in [
+        "/mnt/data/cairn/",
+        "/data",
+        "/var/mnt/x",
+        "/var/lib/cairn-pools/x",
+        "/library",
+    ] {
+        assert!(
+            at(path) && crate::directories::mount_point(path.as_ref()).is_some(),
+            "{path}"
+        );
+    }
+    for path in [
+        "/",
+        "mnt",
+        "/mnt/../etc",
+        "/etc/x",
+        "/var",
+        "/var/lib/",
+        "/var/lib/cairn/x",
+        "/var/lib/kubelet/x",
+        "/tmp",
+    ] {
+        assert!(!at(path), "{path}");
+    }
+    assert!(!crate::directories::OWN.into_iter().any(at));
+    assert!(!is_valid(json!({"directory": {"size": "1Gi"}, "claim": true})));
+    assert!(!is_valid(
+        json!({"directory": {"size": "1Gi"}, "selector": {"devices": ["/dev/sdb"]}})
+    ));
+}
+
+#[test]
+fn disk_thresholds_are_compared_with_their_defaults() {
+    let with = |engine: Value| cluster("cairn", |spec| spec.engine = serde_json::from_value(engine).unwrap());
+    assert_eq!(with(json!({"warningPercent": 89})), Ok(()));
+    assert!(with(json!({"warningPercent": 90})).is_err() && with(json!({"alarmPercent": 80})).is_err());
+}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::crds::FailoverSpec;
+
 /// Engines that have not heard a node for so long do not wait for a slow answer any more.
 const SILENCE_MIN: Duration = Duration::from_secs(8);
 /// A kubelet renews its lease every 10 seconds.
@@ -42,31 +44,41 @@ pub(super) enum Decision {
     Release,
 }
 
-pub(super) fn decide(nodes: &[NodeView]) -> Vec<(String, Decision)> {
+/// How much longer than usual a node must have been silent; `None` if nothing is ever taken from one.
+pub(super) fn patience(spec: FailoverSpec) -> Option<Duration> {
+    let delay: Duration = Duration::from_secs(spec.delay_seconds.unwrap_or(0).into());
+    spec.enabled
+        .unwrap_or(true)
+        .then(|| delay.saturating_sub(LEASE_AGE_MIN))
+}
+
+pub(super) fn decide(nodes: &[NodeView], patience: Option<Duration>) -> Vec<(String, Decision)> {
     let silent = nodes.iter().filter(|node| node.silent_for.is_some()).count();
     // When as many are silent as speak, it is more likely the network, or us.
     let is_bearable = silent * 2 < nodes.len();
     nodes
         .iter()
-        .map(|node| (node.name.clone(), about(node, is_bearable)))
+        .map(|node| (node.name.clone(), about(node, is_bearable, patience)))
         .collect()
 }
 
 /// How long until the first of the silent nodes counts as dead, if nothing changes.
-pub(super) fn next_death(nodes: &[NodeView]) -> Option<Duration> {
+pub(super) fn next_death(nodes: &[NodeView], patience: Option<Duration>) -> Option<Duration> {
+    let patience: Duration = patience?;
     let left = |node: &NodeView| {
         Some(
-            SILENCE_MIN
+            (SILENCE_MIN + patience)
                 .saturating_sub(node.silent_for?)
-                .max(LEASE_AGE_MIN.saturating_sub(node.lease_age)),
+                .max((LEASE_AGE_MIN + patience).saturating_sub(node.lease_age)),
         )
     };
     nodes.iter().filter_map(left).filter(|left| !left.is_zero()).min()
 }
 
-fn about(node: &NodeView, is_bearable: bool) -> Decision {
-    let is_dead = node.silent_for.is_some_and(|time| time >= SILENCE_MIN)
-        && (node.lease_age >= LEASE_AGE_MIN || node.isolated_for >= SILENCE_MIN);
+fn about(node: &NodeView, is_bearable: bool, patience: Option<Duration>) -> Decision {
+    let exceeds = |time: Duration, least: Duration| patience.is_some_and(|more| time >= least + more);
+    let is_dead = node.silent_for.is_some_and(|time| exceeds(time, SILENCE_MIN))
+        && (exceeds(node.lease_age, LEASE_AGE_MIN) || exceeds(node.isolated_for, SILENCE_MIN));
     let is_back = node.silent_for.is_none()
         && node.is_ready
         && node.lease_age < LEASE_AGE_MIN
@@ -74,7 +86,9 @@ fn about(node: &NodeView, is_bearable: bool) -> Decision {
     match (node.is_fenced, is_dead, is_back) {
         (_, true, _) if is_bearable => Decision::Fence,
         (true, false, true) => Decision::Return,
-        _ if node.silent_for.is_none() && !node.is_ready && node.lease_age >= KUBELET_SILENCE_MIN => Decision::Release,
+        _ if node.silent_for.is_none() && !node.is_ready && exceeds(node.lease_age, KUBELET_SILENCE_MIN) => {
+            Decision::Release
+        }
         _ => Decision::Leave,
     }
 }
@@ -101,7 +115,7 @@ mod tests {
     fn one(node: NodeView, others: &[NodeView]) -> Decision {
         let mut nodes = vec![node];
         nodes.extend_from_slice(others);
-        decide(&nodes)[0].1
+        decide(&nodes, Some(s(0)))[0].1
     }
 
     #[test]
@@ -150,7 +164,10 @@ mod tests {
         ] {
             assert_eq!(one(node, &others), decision, "{why}");
         }
-        assert_eq!(next_death(&[silent(7, 9), silent(60, 60), alive("b")]), Some(s(3)));
+        assert_eq!(
+            next_death(&[silent(7, 9), silent(60, 60), alive("b")], Some(s(0))),
+            Some(s(3))
+        );
         let two_silent = [silent(60, 60), alive("c")];
         assert_eq!(
             one(silent(60, 60), &two_silent),
@@ -162,6 +179,49 @@ mod tests {
             Decision::Leave,
             "one of two: nobody can tell"
         );
+    }
+
+    #[test]
+    fn a_delay_postpones_the_failover_and_the_switch_leaves_only_returns() {
+        let under = |enabled: bool, node: NodeView| {
+            let spec: FailoverSpec = FailoverSpec {
+                enabled: Some(enabled),
+                delay_seconds: Some(60),
+            };
+            decide(&[node, alive("b"), alive("c")], patience(spec))[0].1
+        };
+        let dead = |seconds: u64| NodeView {
+            silent_for: Some(s(seconds)),
+            lease_age: s(seconds),
+            ..alive("a")
+        };
+        assert_eq!(
+            [59, 60].map(|seconds| under(true, dead(seconds))),
+            [Decision::Leave, Decision::Fence]
+        );
+        assert_eq!(under(false, dead(9999)), Decision::Leave);
+        assert_eq!(
+            under(
+                false,
+                NodeView {
+                    lease_age: s(9999),
+                    is_ready: false,
+                    ..alive("a")
+                }
+            ),
+            Decision::Leave
+        );
+        assert_eq!(
+            under(
+                false,
+                NodeView {
+                    is_fenced: true,
+                    ..alive("a")
+                }
+            ),
+            Decision::Return
+        );
+        assert_eq!(patience(FailoverSpec::default()), Some(s(0)));
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(crate) use self::users::users;
 use self::watch::Watch;
 pub(crate) use self::watch::is_ready;
 use crate::context::{Context, Error};
+use crate::crds::FailoverSpec;
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -90,7 +91,9 @@ async fn look(
     if !*leads.borrow() {
         return Ok(PAUSE);
     }
-    let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes), repeats, Instant::now());
+    let spec: Option<FailoverSpec> = context.cache.cluster().and_then(|cluster| cluster.spec.failover);
+    let patience: Option<Duration> = decide::patience(spec.unwrap_or_default());
+    let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes, patience), repeats, Instant::now());
     let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
     if decisions.iter().any(|(_, decision)| needs_volumes(decision)) {
         let decided: Instant = Instant::now();
@@ -99,7 +102,7 @@ async fn look(
             let Some(again) = watch.look(context, leases).await?.filter(|_| *leads.borrow()) else {
                 return Ok(PAUSE_MIN);
             };
-            let standing: Vec<(String, Decision)> = decide::decide(&again.nodes);
+            let standing: Vec<(String, Decision)> = decide::decide(&again.nodes, patience);
             decisions.retain(|decision| standing.contains(decision));
             seen = again;
         }
@@ -127,7 +130,7 @@ async fn look(
             tracing::warn!(node, %error, "a node's failover is incomplete; retrying");
         }
     }
-    Ok(decide::next_death(&seen.nodes).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
+    Ok(decide::next_death(&seen.nodes, patience).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
 }
 
 /// The decisions that are new, or due again.

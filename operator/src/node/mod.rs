@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_api::control::{Device, NodeInfo};
+use cairn_api::control::{ListDevicesReply, NodeInfo};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -37,7 +37,7 @@ struct ObservedNode {
     pod: Option<EnginePod>,
     /// What the engine says, or why it does not.
     engine: Result<NodeInfo, String>,
-    devices: Result<Vec<Device>, String>,
+    devices: Result<ListDevicesReply, String>,
     /// For each of the devices, why it may be another driver's volume.
     doubts: Vec<Option<String>>,
     is_fenced: bool,
@@ -129,7 +129,9 @@ async fn dereference(shared: &Shared, name: &str) -> ObservedNode {
             .map_err(|failure| failure.what),
         Err(_) => Err(String::new()),
     };
-    let doubts = devices.as_ref().map(|devices| shared.volumes.doubts(name, devices));
+    let doubts = devices
+        .as_ref()
+        .map(|listed| shared.volumes.doubts(name, &listed.devices));
     ObservedNode {
         pod,
         engine,

@@ -36,9 +36,11 @@ pub(super) fn status(
     } else {
         status.disks_ready = 0;
     }
-    if let Ok(devices) = &seen.devices {
+    if let Ok(listed) = &seen.devices {
         let doubts = seen.doubts.iter().cloned().chain(repeat(None));
-        status.devices = devices
+        status.volume_device.clone_from(&listed.volume_device);
+        status.devices = listed
+            .devices
             .iter()
             .zip(doubts)
             .map(|(it, doubt)| device(it, doubt))
@@ -70,7 +72,7 @@ fn serving(seen: &ObservedNode) -> Finding {
     }
     let engine = match &seen.engine {
         Ok(engine) => engine,
-        Err(silence) => return Finding::new(about, State::Underway, "EngineSilent", silence.clone()),
+        Err(silence) => return Finding::new(about, State::Underway, StorageNodeStatus::SILENT, silence.clone()),
     };
     if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("failed")) {
         let message = format!(
@@ -125,6 +127,8 @@ fn disk(disk: &Disk) -> DiskStatus {
         capacity: ByteSize(disk.capacity_bytes).to_string(),
         // Every write changes the exact number; the status is not the place for it.
         used: format!("{}%", disk.used_bytes.saturating_mul(100) / disk.capacity_bytes.max(1)),
+        size_bytes: i64::try_from(disk.size_bytes).unwrap_or(i64::MAX),
+        filesystem_bytes: i64::try_from(disk.filesystem_bytes).ok().filter(|bytes| *bytes > 0),
     }
 }
 
@@ -150,6 +154,7 @@ fn device(device: &Device, volume: Option<String>) -> DeviceStatus {
         usable: device.usable,
         claimable: device.usable && doubt.is_none(),
         removed: device.removed,
+        system_partition: device.system_partition.clone(),
         reason: doubt.unwrap_or_else(|| device.reason.clone()),
     }
 }
@@ -160,7 +165,7 @@ fn count<T>(items: impl Iterator<Item = T>) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::NodeInfo;
+    use cairn_api::control::{ListDevicesReply, NodeInfo};
 
     use super::*;
     use crate::engines::EnginePod;
@@ -169,7 +174,7 @@ mod tests {
         ObservedNode {
             pod: Some(EnginePod::default()),
             engine,
-            devices: Ok(Vec::new()),
+            devices: Ok(ListDevicesReply::default()),
             doubts: Vec::new(),
             is_fenced: false,
         }

@@ -1,8 +1,9 @@
 //! The `StoragePool` controller: claims the devices that its selector matches, and reports the pool's status.
 //!
 //! [`dereference`] reads the `StorageNode`s, [`selector`] matches devices, [`plan`] decides which to claim, and [`apply`] claims them.
-//! [`report`] writes the status, including why a device was not claimed.
+//! For a pool in a directory, [`directory`] makes the plan. [`report`] writes the status, including why a device was not claimed.
 
+mod directory;
 mod plan;
 mod report;
 mod selector;
@@ -88,11 +89,15 @@ async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Acti
     // The cache hears of a node from another watch, a moment earlier or later.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let mut seen = dereference(&context).await?;
-    let selector = selector::Selector::new(&pool.spec.selector);
-    let mut plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
+    let selector = selector::Selector::new(&pool.spec.selector, &context.cache.nodes());
+    let decide = |nodes: &[StorageNode]| match &pool.spec.directory {
+        Some(wanted) => directory::plan(&name, wanted, &selector, nodes, &crate::engines::pods(&context)),
+        None => plan::plan(&name, pool.spec.claim, &selector, nodes),
+    };
+    let mut plan: Plan = decide(&seen.nodes);
     if !plan.claims.is_empty() {
         seen.nodes = context.storage_nodes(false).await?;
-        plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
+        plan = decide(&seen.nodes);
     }
     let applied = apply(&context, (&name, pool.spec.regions), &seen, &plan).await;
     let pause: Duration = report::report(&context, &pool, &seen, &plan, &applied).await?;
@@ -119,7 +124,7 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
             pool: name.to_owned(),
             unnamed: !claim.named,
             change_pool: false,
-            directory: None,
+            directory: plan.directory,
             regions: regions.unwrap_or(0).unsigned_abs(),
         };
         let engines = context.certificates.engines(Vec::new(), CLAIM_TIME_MAX);

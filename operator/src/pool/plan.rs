@@ -1,5 +1,9 @@
 //! Decides which devices to claim, from the pool's spec and each node's status.
 
+use std::borrow::Borrow;
+
+use cairn_api::control::DirectoryDisk;
+
 use super::selector::Selector;
 use crate::crds::{ClaimedDevice, DeviceStatus, DiskStatus, StorageNode};
 
@@ -32,41 +36,63 @@ pub(super) struct Plan {
     pub(super) blocked: Vec<String>,
     /// Every other device, with the reason why not.
     pub(super) others: Vec<String>,
+    /// Its disks that are partitions of a disk which the machine uses, and that nobody has named.
+    pub(super) on_system_disks: Vec<String>,
+    /// Of a pool in a directory: what the engines are asked for. Its claims are the directories.
+    pub(super) directory: Option<DirectoryDisk>,
+    /// Nodes whose engine does not see the directory yet.
+    pub(super) waiting: Vec<String>,
 }
 
 impl Plan {
+    /// One with only the disks that the pool has.
+    pub(super) fn of_disks(pool: &str, nodes: &[StorageNode]) -> Self {
+        let mut plan: Self = Self::default();
+        for node in nodes {
+            let mine = node
+                .status
+                .iter()
+                .flat_map(|status| &status.disks)
+                .filter(|disk| disk.pool == pool);
+            plan.disks.extend(mine.map(|disk| ClaimedDevice {
+                node: node.metadata.name.clone().unwrap_or_default(),
+                path: disk.path.clone(),
+                state: disk.state.clone(),
+            }));
+        }
+        plan
+    }
+
     /// The devices that there are and why none is taken, for a selector that matches nothing.
     pub(super) fn why_nothing(&self) -> String {
-        let listed = self
-            .others
-            .iter()
-            .take(LISTED_MAX)
-            .cloned()
-            .collect::<Vec<_>>()
-            .join("; ");
-        match self.others.len() {
-            0 => "no node shows a device yet".to_owned(),
-            all if all > LISTED_MAX => format!("{listed}; and {} more", all - LISTED_MAX),
-            _ => listed,
+        match self.others.is_empty() {
+            true => "no node shows a device yet".to_owned(),
+            false => listed(&self.others),
         }
+    }
+}
+
+/// The first few, and how many are left out.
+pub(super) fn listed(all: &[impl Borrow<str>]) -> String {
+    match all.split_at_checked(LISTED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{}; and {} more", first.join("; "), rest.len()),
+        _ => all.join("; "),
     }
 }
 
 /// Nothing is claimed unless the wish says `claim`, or names the device.
 pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[StorageNode]) -> Plan {
-    let mut plan = Plan::default();
+    let mut plan: Plan = Plan::of_disks(pool, nodes);
     for node in nodes {
         let Some(status) = &node.status else { continue };
         let name = node.metadata.name.clone().unwrap_or_default();
-        let mine = status.disks.iter().filter(|disk| disk.pool == pool);
-        plan.disks.extend(mine.map(|disk| ClaimedDevice {
-            node: name.clone(),
-            path: disk.path.clone(),
-            state: disk.state.clone(),
-        }));
         for device in &status.devices {
             let is_it = |disk: &DiskStatus| disk.pool == pool && !disk.id.is_empty() && disk.id == device.disk_id;
             if status.disks.iter().any(is_it) {
+                if !device.system_partition.is_empty() && !selector.names(device) {
+                    plan.on_system_disks
+                        .push(format!("{} of {name}, beside {}", device.path, device.system_partition));
+                }
                 continue;
             }
             let words = |why: &str| format!("{} of {name} ({}): {why}", device.path, device.size);
@@ -156,7 +182,7 @@ mod tests {
             node("a", &[("/dev/x", true), ("/dev/y", false)], &[]),
             node("b", &[("/dev/z", false)], &[("/dev/z", "default")]),
         ];
-        plan("default", claim, &Selector::new(&wish), &nodes)
+        plan("default", claim, &Selector::new(&wish, &[]), &nodes)
     }
 
     #[test]
@@ -189,7 +215,7 @@ mod tests {
                 devices,
                 ..DeviceSelector::default()
             };
-            plan("default", true, &Selector::new(&wish), &nodes)
+            plan("default", true, &Selector::new(&wish, &[]), &nodes)
         };
         let all = plan_of(&[]);
         assert_eq!(
@@ -197,8 +223,27 @@ mod tests {
             (0, vec!["/dev/x of a (1 GiB): is volume v".to_owned()])
         );
         assert!(plan_of(&["/dev/x"]).claims[0].named);
-        let preview: Plan = plan("default", false, &Selector::new(&DeviceSelector::default()), &nodes);
+        let preview: Plan = plan(
+            "default",
+            false,
+            &Selector::new(&DeviceSelector::default(), &[]),
+            &nodes,
+        );
         assert_eq!((preview.candidates.len(), preview.doubtful.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_claimed_partition_of_a_system_disk_stays_and_is_reported_unless_it_is_named() {
+        let mut nodes = [node("a", &[("/dev/sda4", false)], &[("/dev/sda4", "default")])];
+        nodes[0].status.as_mut().unwrap().devices[0].system_partition = "sda9".to_owned();
+        for (devices, reported) in [(Vec::new(), 1), (vec!["/dev/sda4".to_owned()], 0)] {
+            let wish: DeviceSelector = DeviceSelector {
+                devices,
+                ..DeviceSelector::default()
+            };
+            let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
+            assert_eq!((plan.disks.len(), plan.on_system_disks.len()), (1, reported));
+        }
     }
 
     #[test]
@@ -209,7 +254,7 @@ mod tests {
             devices: vec!["/dev/y".to_owned()],
             ..DeviceSelector::default()
         };
-        let plan: Plan = plan("default", true, &Selector::new(&wish), &nodes);
+        let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
         assert_eq!((plan.claims.len(), plan.blocked.len(), plan.others.len()), (0, 0, 1));
     }
 

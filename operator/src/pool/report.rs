@@ -7,7 +7,7 @@ use cairn_api::units::ByteSize;
 use cairn_api::units::counted;
 use kube::api::Api;
 
-use super::plan::Plan;
+use super::plan::{Plan, listed};
 use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
@@ -80,6 +80,9 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
         .chain(&applied.refused)
         .map(String::as_str)
         .collect();
+    if !problems.is_empty() && plan.directory.is_some() {
+        return Finding::new(about, State::Bad, "DirectoryRefused", listed(&problems));
+    }
     if !problems.is_empty() {
         let message = format!(
             "{}. Only empty devices are claimed, and nothing is ever removed from one",
@@ -89,6 +92,9 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     }
     if !applied.claimed.is_empty() {
         return Finding::new(about, State::Underway, "Claiming", applied.claimed.join("; "));
+    }
+    if let Some(finding) = caveat(about, plan) {
+        return finding;
     }
     if !plan.candidates.is_empty() {
         let message = format!(
@@ -125,6 +131,33 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     Finding::new(about, State::Good, "AllClaimed", counted(plan.disks.len(), "disk"))
 }
 
+/// What else is to be said of a pool that has nothing to claim now.
+fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
+    if !plan.on_system_disks.is_empty() {
+        let message: String = format!(
+            "an update of the operating system may overwrite these partitions of system disks: {}. Remove them with `cairn disk remove`, or name them in spec.selector.devices",
+            listed(&plan.on_system_disks)
+        );
+        return Some(Finding::new(about, State::Bad, "SystemPartition", message));
+    }
+    if !plan.waiting.is_empty() {
+        let message: String = format!(
+            "engines see a new directory once they were replaced, one at a time. Still to come: {}",
+            listed(&plan.waiting)
+        );
+        return Some(Finding::new(about, State::Underway, "WaitingForEngines", message));
+    }
+    if plan.directory.is_some() && plan.disks.is_empty() {
+        return Some(Finding::new(
+            about,
+            State::Underway,
+            "WaitingForEngines",
+            "no node that the selector matches has a running engine",
+        ));
+    }
+    None
+}
+
 /// Whether volumes can be made in it.
 fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
     let about = "Usable";
@@ -144,7 +177,7 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
     }
     if pool.largest_volume_bytes == 0 && i64::from(pool.nodes_with_room) >= seen.members {
         let message = format!(
-            "volumes are provisioned with {} of {}, replicas included, and {} are used: more volumes can be created, and writes fail once the disks are full. Add disks before that",
+            "volumes are provisioned with {} of {}, replicas included, and {} are used: more volumes can be created unless there is an overcommit limit, and writes fail once the disks are full. Add disks before that",
             ByteSize(pool.promised_bytes),
             ByteSize(pool.capacity_bytes),
             ByteSize(pool.used_bytes)

@@ -1,5 +1,11 @@
 //! Matches devices against a pool's selector. The CRD's validation rules have already rejected malformed selectors.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+
 use crate::crds::{DeviceSelector, DeviceStatus};
 
 /// A selector that is ready to be asked.
@@ -7,15 +13,28 @@ pub(super) struct Selector {
     wish: DeviceSelector,
     min_bytes: i64,
     max_bytes: i64,
+    /// The nodes that have its labels.
+    labelled: BTreeSet<String>,
 }
 
 impl Selector {
-    pub(super) fn new(wish: &DeviceSelector) -> Self {
+    pub(super) fn new(wish: &DeviceSelector, nodes: &[Arc<Node>]) -> Self {
+        let has_labels = |node: &&Arc<Node>| {
+            wish.node_labels
+                .iter()
+                .all(|(key, value)| node.labels().get(key) == Some(value))
+        };
         Self {
+            labelled: nodes.iter().filter(has_labels).map(|node| node.name_any()).collect(),
             min_bytes: wish.min_size.as_deref().and_then(bytes).unwrap_or(0),
             max_bytes: wish.max_size.as_deref().and_then(bytes).unwrap_or(i64::MAX),
             wish: wish.clone(),
         }
+    }
+
+    pub(super) fn selects_node(&self, node: &str) -> bool {
+        (self.wish.nodes.is_empty() || self.wish.nodes.iter().any(|name| name == node))
+            && (self.wish.node_labels.is_empty() || self.labelled.contains(node))
     }
 
     /// Whether it names the device.
@@ -36,7 +55,7 @@ impl Selector {
     /// What speaks against the device; `None` if it matches.
     pub(super) fn objection(&self, node: &str, device: &DeviceStatus) -> Option<&'static str> {
         let wish = &self.wish;
-        if !wish.nodes.is_empty() && !wish.nodes.iter().any(|name| name == node) {
+        if !self.selects_node(node) {
             return Some("its node is not selected");
         }
         if self.has_names() && !self.names(device) {
@@ -97,6 +116,8 @@ fn matches(pattern: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn device() -> DeviceStatus {
@@ -116,7 +137,8 @@ mod tests {
         let object = |change: fn(&mut DeviceSelector)| {
             let mut wish = DeviceSelector::default();
             change(&mut wish);
-            Selector::new(&wish).objection("n1", &device())
+            let node: Value = json!({"metadata": {"name": "n1", "labels": {"disks": "fast", "os": "linux"}}});
+            Selector::new(&wish, &[Arc::new(serde_json::from_value(node).unwrap())]).objection("n1", &device())
         };
         assert_eq!(object(|_| ()), None);
         for good in [
@@ -125,6 +147,7 @@ mod tests {
             |wish| wish.models = vec!["Samsung*9*".to_owned()],
             |wish| wish.min_size = Some("1Gi".to_owned()),
             |wish| wish.rotational = Some(false),
+            |wish| wish.node_labels = [("disks".to_owned(), "fast".to_owned())].into(),
         ] {
             assert_eq!(object(good), None);
         }
@@ -135,6 +158,7 @@ mod tests {
             |wish| wish.min_size = Some("2G".to_owned()),
             |wish| wish.max_size = Some("1G".to_owned()),
             |wish| wish.rotational = Some(true),
+            |wish| wish.node_labels = [("disks".to_owned(), "slow".to_owned())].into(),
         ] {
             assert!(object(bad).is_some());
         }

@@ -17,9 +17,9 @@ use crate::scenarios::report::Report;
 use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
-    NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
-    keys, lost_blocks, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared,
-    shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
+    NODES, alerts, backups, begin_with, claims, directories, drains, end, faults, getting_started, image_for_nodes,
+    installation, keys, lost_blocks, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage,
+    shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -86,6 +86,12 @@ pub(crate) struct Options {
         "shared_only", "undo_only", "teams_only", "scale_only",
     ])]
     lost_only: bool,
+    /// Only a pool in a directory, on nodes without a spare disk, and a power cut of the whole cluster. No other run has them.
+    #[arg(long, conflicts_with_all = [
+        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
+        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only",
+    ])]
+    directories_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -110,6 +116,10 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(scale::NODES, |cluster, _, _| scale::prove(cluster))]
     } else if options.lost_only {
         vec![(lost_blocks::NODES, |cluster, _, _| lost_blocks::prove(cluster))]
+    } else if options.directories_only {
+        vec![(directories::NODES, |cluster, _, report| {
+            directories::prove(cluster, report)
+        })]
     } else if options.undo_only {
         vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {
@@ -132,7 +142,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let mut report = Report::default();
     let parts: Vec<(u8, Part)> = parts(options);
     for (number, (nodes, part)) in (1..).zip(&parts) {
-        let cluster: Cluster = begin_with(dir, *nodes, images.clone())?;
+        let cluster: Cluster = begin_with(dir, *nodes, !options.directories_only, images.clone())?;
         let result: Result<()> = part(&cluster, options, &mut report);
         report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
         let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();

@@ -116,6 +116,194 @@ spec:
                   x-kubernetes-validations:
                     - message: name a Secret with master keys, or a Vault or KMS
                       rule: has(self.secretName) || has(self.vault) || has(self.kms)
+                engine:
+                  description: Settings of the engines and of their pods. A change replaces the engines, one at a time.
+                  nullable: true
+                  properties:
+                    alarmPercent:
+                      description: The usage at which a disk is reported as nearly full. The default is 90.
+                      maximum: 99.0
+                      minimum: 2.0
+                      nullable: true
+                      type: integer
+                    annotations:
+                      additionalProperties:
+                        type: string
+                      description: Further annotations of the pods.
+                      type: object
+                    balanceAfterSeconds:
+                      description: How long rebalancing waits after disks have changed; 0 for never. The default is 1800.
+                      maximum: 604800.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    binRetentionSeconds:
+                      description: How long deleted volumes and snapshots stay in the bin; 0 for no bin. The default is three days.
+                      maximum: 31536000.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    bufferMiB:
+                      description: MiB of I/O buffers for each disk or region. The default is 64.
+                      maximum: 1024.0
+                      minimum: 8.0
+                      nullable: true
+                      type: integer
+                    env:
+                      description: Further environment variables of the engine's container. Those that the operator sets take precedence.
+                      items:
+                        description: EnvVar represents an environment variable present in a Container.
+                        properties:
+                          name:
+                            description: Name of the environment variable. Must be a C_IDENTIFIER.
+                            type: string
+                          value:
+                            description: "Variable references $(VAR_NAME) are expanded using the previously defined environment variables in the container and any service environment variables. If a variable cannot be resolved, the reference in the input string will be unchanged. Double $$ are reduced to a single $, which allows for escaping the $(VAR_NAME) syntax: i.e. \"$$(VAR_NAME)\" will produce the string literal \"$(VAR_NAME)\". Escaped references will never be expanded, regardless of whether the variable exists or not. Defaults to \"\"."
+                            type: string
+                          valueFrom:
+                            description: Source for the environment variable's value. Cannot be used if value is not empty.
+                            properties:
+                              configMapKeyRef:
+                                description: Selects a key of a ConfigMap.
+                                properties:
+                                  key:
+                                    description: The key to select.
+                                    type: string
+                                  name:
+                                    description: "Name of the referent. This field is effectively required, but due to backwards compatibility is allowed to be empty. Instances of this type with an empty value here are almost certainly wrong. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names/#names"
+                                    type: string
+                                  optional:
+                                    description: Specify whether the ConfigMap or its key must be defined
+                                    type: boolean
+                                required:
+                                  - key
+                                  - name
+                                type: object
+                              fieldRef:
+                                description: "Selects a field of the pod: supports metadata.name, metadata.namespace, `metadata.labels['<KEY>']`, `metadata.annotations['<KEY>']`, spec.nodeName, spec.serviceAccountName, status.hostIP, status.podIP, status.podIPs."
+                                properties:
+                                  apiVersion:
+                                    description: Version of the schema the FieldPath is written in terms of, defaults to "v1".
+                                    type: string
+                                  fieldPath:
+                                    description: Path of the field to select in the specified API version.
+                                    type: string
+                                required:
+                                  - fieldPath
+                                type: object
+                              resourceFieldRef:
+                                description: "Selects a resource of the container: only resources limits and requests (limits.cpu, limits.memory, limits.ephemeral-storage, requests.cpu, requests.memory and requests.ephemeral-storage) are currently supported."
+                                properties:
+                                  containerName:
+                                    description: "Container name: required for volumes, optional for env vars"
+                                    type: string
+                                  divisor:
+                                    description: Specifies the output format of the exposed resources, defaults to "1"
+                                    nullable: true
+                                    x-kubernetes-int-or-string: true
+                                  resource:
+                                    description: "Required: resource to select"
+                                    type: string
+                                required:
+                                  - resource
+                                type: object
+                              secretKeyRef:
+                                description: Selects a key of a secret in the pod's namespace
+                                properties:
+                                  key:
+                                    description: The key of the secret to select from.  Must be a valid secret key.
+                                    type: string
+                                  name:
+                                    description: "Name of the referent. This field is effectively required, but due to backwards compatibility is allowed to be empty. Instances of this type with an empty value here are almost certainly wrong. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names/#names"
+                                    type: string
+                                  optional:
+                                    description: Specify whether the Secret or its key must be defined
+                                    type: boolean
+                                required:
+                                  - key
+                                  - name
+                                type: object
+                            type: object
+                        required:
+                          - name
+                        type: object
+                      type: array
+                      x-kubernetes-list-map-keys:
+                        - name
+                      x-kubernetes-list-type: map
+                    flattenRateMiB:
+                      description: MiB per second and disk at which clones are flattened; 0 for no limit. The default is 32.
+                      maximum: 4096.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    followAfterSeconds:
+                      description: How long a volume that follows its pod is used on a node before a replica moves there; 0 for never. The default is 600.
+                      maximum: 604800.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    fullWaitSeconds:
+                      description: How long a write waits for space on a full disk before it fails. The default is 60.
+                      maximum: 3600.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    labels:
+                      additionalProperties:
+                        type: string
+                      description: Further labels of the pods. Cairn's own take precedence.
+                      type: object
+                    logFormat:
+                      description: "The log format: human, which is the default, or json."
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                        - message: logFormat must be human or json
+                          rule: self in ['human', 'json']
+                    lostAfterSeconds:
+                      description: When a missing disk is declared lost, and its replicas are rebuilt elsewhere; 0 for never. The default is 600.
+                      maximum: 604800.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    overcommitPercent:
+                      description: The sizes of a pool's replicas may add up to so many percent of its capacity. The default is 0, for no limit.
+                      maximum: 10000.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    scrubRateMiB:
+                      description: MiB per second at which each disk is scrubbed; 0 for only on request. The default is 8.
+                      maximum: 4096.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    warningPercent:
+                      description: The usage at which a disk is reported as filling up. The default is 80.
+                      maximum: 98.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
+                  type: object
+                  x-kubernetes-validations:
+                    - message: warningPercent (80 by default) must be below alarmPercent (90 by default)
+                      rule: "(has(self.warningPercent) ? self.warningPercent : 80) < (has(self.alarmPercent) ? self.alarmPercent : 90)"
+                failover:
+                  description: What the operator does about the pods of a failed node. A change holds at once.
+                  nullable: true
+                  properties:
+                    delaySeconds:
+                      description: "How long a node's kubelet must have been silent. The default is also the minimum: kubelets report every 10 seconds."
+                      maximum: 86400.0
+                      minimum: 12.0
+                      nullable: true
+                      type: integer
+                    enabled:
+                      description: If false, the operator fences no node and deletes no pod. The default is true.
+                      nullable: true
+                      type: boolean
+                  type: object
                 image:
                   description: The engines' image. The default is the operator's image.
                   nullable: true
@@ -180,7 +368,7 @@ spec:
                   maxItems: 16
                   type: array
                 resources:
-                  description: "Resource requests and limits of each engine. Half of the memory request caches block maps. If no memory is set, a\nnew installation requests an eighth of the smallest node's, at most 2Gi."
+                  description: "Resource requests and limits of each engine. Half of the memory request caches block maps. Unless they are set, a\nnew installation requests an eighth of the smallest node's memory and CPU, at most 2Gi and 500m."
                   nullable: true
                   properties:
                     claims:

@@ -1,5 +1,9 @@
 {{- $this := list . "operator" }}
 {{- $wishes := list }}
+{{- /* Pools come first, so that the first engines mount their directories. */}}
+{{- range .Values.pools }}
+{{- $wishes = append $wishes (dict "apiVersion" "cairn.storage/v1alpha1" "kind" "StoragePool" "metadata" (dict "name" .name) "spec" .spec) }}
+{{- end }}
 {{- if .Values.cluster.create }}
 {{- $spec := .Values.cluster.spec }}
 {{- if and .Values.imagePullSecrets (not $spec.imagePullSecrets) }}
@@ -9,9 +13,6 @@
 {{- $spec = merge (dict "tracingEndpoint" .Values.tracing.endpoint) $spec }}
 {{- end }}
 {{- $wishes = append $wishes (dict "apiVersion" "cairn.storage/v1alpha1" "kind" "StorageCluster" "metadata" (dict "name" "cairn") "spec" $spec) }}
-{{- end }}
-{{- range .Values.pools }}
-{{- $wishes = append $wishes (dict "apiVersion" "cairn.storage/v1alpha1" "kind" "StoragePool" "metadata" (dict "name" .name) "spec" .spec) }}
 {{- end }}
 # The objects that the operator makes when it starts. They are not part of the release, so that they outlive it.
 apiVersion: v1

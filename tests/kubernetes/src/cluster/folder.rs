@@ -14,7 +14,13 @@ use super::{devices, groups, loops};
 /// Below this folder of a node is what it keeps on its disk, at its paths there.
 pub(crate) const KEPT: &str = "kept";
 /// What a node keeps on its disk.
-pub(crate) const PLACES: [&str; 4] = ["var/lib/kubelet", "var/lib/containerd", "var/lib/cairn", "var/log"];
+pub(crate) const PLACES: [&str; 5] = [
+    "var/lib/kubelet",
+    "var/lib/containerd",
+    "var/lib/cairn",
+    "var/lib/cairn-pools",
+    "var/log",
+];
 /// Names of disks have one letter.
 const DISKS_MAX: u8 = 26;
 

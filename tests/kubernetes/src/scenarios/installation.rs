@@ -14,6 +14,8 @@ use crate::cluster::{Cluster, DISK_MODEL};
 pub(crate) const NAMESPACE: &str = "cairn-system";
 /// Where the manual takes the chart from.
 const PUBLISHED: &str = "oci://REGISTRY/charts/cairn";
+/// What follows `pools[0].spec.` there.
+const PRINTED_POOL: &str = "directory.size=10Gi";
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How long an upgrade may take to reach every engine.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(900);
@@ -29,17 +31,26 @@ pub(crate) fn chart() -> PathBuf {
 
 /// The same with a chart of another release.
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
+    // Without a selector, the pool would claim the loop devices of other programs on this machine.
+    let devices: String = format!("claim=true,pools[0].spec.selector.models[0]={DISK_MODEL}");
+    install_with(cluster, chart, &devices, &set(values))
+}
+
+/// Installs with the manual's own pool, in a directory, and a file of values.
+pub(crate) fn install_as_printed(cluster: &Cluster, file: &str, values: &[&str]) -> Result<f64> {
+    install_with(cluster, &chart(), PRINTED_POOL, &format!(" -f '{file}'{}", set(values)))
+}
+
+fn set(values: &[&str]) -> String {
+    values.iter().map(|value| format!(" --set '{value}'")).collect()
+}
+
+fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str) -> Result<f64> {
     let start = Instant::now();
     GETTING_STARTED.follow("1. Install the chart", |page| {
         page.replace(PUBLISHED, &format!("'{}'", chart.display()))?;
-        // Without a selector, the pool would claim the loop devices of other programs on this machine.
-        let selector: String = format!("pools[0].spec.selector.models[0]={DISK_MODEL}");
-        let flags: String = [selector.as_str()]
-            .iter()
-            .chain(values)
-            .map(|value| format!(" --set '{value}'"))
-            .collect();
-        run(cluster, &(page.command("helm install")? + &flags))?;
+        page.replace(PRINTED_POOL, pool)?;
+        run(cluster, &(page.command("helm install")? + flags))?;
         page.run_rest(|line| run(cluster, line))
     })?;
     calmly("the pool is ready", PATIENCE, || {

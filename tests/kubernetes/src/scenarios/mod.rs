@@ -6,6 +6,7 @@ mod branch;
 mod changed_blocks;
 pub(crate) mod claims;
 pub(crate) mod copies;
+pub(crate) mod directories;
 pub(crate) mod drains;
 pub(crate) mod faults;
 pub(crate) mod getting_started;
@@ -70,14 +71,14 @@ pub(crate) fn image_for_nodes(named: Option<&Path>) -> Result<PathBuf> {
 
 /// Starts a cluster whose nodes have the image and spare disks.
 pub(crate) fn begin(dir: &Path, nodes: u8, image: PathBuf) -> Result<Cluster> {
-    begin_with(dir, nodes, vec![image])
+    begin_with(dir, nodes, true, vec![image])
 }
 
-pub(crate) fn begin_with(dir: &Path, nodes: u8, images: Vec<PathBuf>) -> Result<Cluster> {
+pub(crate) fn begin_with(dir: &Path, nodes: u8, has_disks: bool, images: Vec<PathBuf>) -> Result<Cluster> {
     crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
         nodes,
-        disks: DISKS,
+        disks: if has_disks { DISKS } else { 0 },
         disk_bytes: DISK_BYTES,
         images,
     })

@@ -100,6 +100,7 @@ fn block(text: &str, start: &str) -> Result<String> {
 }
 
 fn install(cluster: &Cluster, release: &Folder, registry: &str, trusted: &Path) -> Result<()> {
+    super::directories::make_filesystems(cluster)?;
     let mut command: String =
         block(&fs::read_to_string(root().join("README.md"))?, "helm install")?.replace("REGISTRY", registry);
     if release.version.contains('-') {

@@ -1,11 +1,10 @@
 //! Cairn is removed completely with the manual's commands, and nothing of it stays in Kubernetes.
 
 use anyhow::{Result, ensure};
-use cairn_tests::Tool;
 use cairn_tests::manual::UNINSTALL;
 
 use super::printed::{run, shows};
-use super::typing::typed;
+use super::typing::{on_node, typed};
 use crate::cluster::Cluster;
 
 /// The cluster-scoped objects of the chart and the operator, and their marks on nodes.
@@ -30,8 +29,11 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         let fence: String = format!("taint node {} --overwrite cairn.storage/fenced:NoSchedule", nodes[0]);
         typed(cluster, &fence)?;
         page.replace("NODE", &nodes.join(" "))?;
-        // On these nodes the directory is a mount point, which can only be emptied.
-        page.replace("/var/lib/cairn", "/var/lib/cairn/*")?;
+        // On these nodes the directories are mount points, which can only be emptied.
+        page.replace(
+            "/var/lib/cairn /var/lib/cairn-pools",
+            "/var/lib/cairn/* /var/lib/cairn-pools/*",
+        )?;
         page.run_rest(|line| match line.starts_with("kubectl ") {
             true => run(cluster, line),
             false => nodes.iter().map(|node| on_node(cluster, node, line)).collect(),
@@ -41,13 +43,4 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let left: Vec<&str> = left.split(['\n', ',']).filter(|part| part.contains("cairn")).collect();
     ensure!(left.is_empty(), "these are left: {left:?}");
     Ok(())
-}
-
-fn on_node(cluster: &Cluster, node: &str, line: &str) -> Result<String> {
-    let words: Vec<String> = cluster.on_node(node)?;
-    Ok(Tool::new(&words[0])
-        .args(&words[1..])
-        .args(["sh", "-ec", line])
-        .ok()?
-        .stdout)
 }

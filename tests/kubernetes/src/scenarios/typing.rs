@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cairn_tests::Tool;
 
 use crate::cluster::Cluster;
 pub(crate) use crate::cluster::calmly;
@@ -78,4 +79,14 @@ pub(crate) fn wish(cluster: &Cluster, object: &str, spec: &str) -> Result<()> {
         ],
     )?;
     Ok(())
+}
+
+/// Runs a shell's line as root on a node, and returns what it prints.
+pub(crate) fn on_node(cluster: &Cluster, node: &str, line: &str) -> Result<String> {
+    let words: Vec<String> = cluster.on_node(node)?;
+    Ok(Tool::new(&words[0])
+        .args(&words[1..])
+        .args(["sh", "-ec", line])
+        .ok()?
+        .stdout)
 }

@@ -38,6 +38,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-shared", &["kube", "--scratch", "test", "--shared-only"]),
     kube("kube-salvage", &["kube", "--scratch", "test", "--salvage-only"]),
     kube("kube-lost", &["kube", "--scratch", "test", "--lost-only"]),
+    kube("kube-directories", &["kube", "--scratch", "test", "--directories-only"]),
     kube("kube-pools", &["kube", "--scratch", "test", "--pools-only"]),
     kube("kube-scale", &["kube", "--scratch", "test", "--scale-only"]),
     kube("kube-velero", &["kube", "--scratch", "test", "--velero-only"]),
