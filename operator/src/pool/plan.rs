@@ -83,6 +83,9 @@ pub(super) fn listed(all: &[impl Borrow<str>]) -> String {
 /// Nothing is claimed unless the wish says `claim`, or names the device.
 pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[StorageNode]) -> Plan {
     let mut plan: Plan = Plan::of_disks(pool, nodes);
+    // A message lists only the first few devices, and those of selected nodes say more.
+    let mut nodes: Vec<&StorageNode> = nodes.iter().collect();
+    nodes.sort_by_key(|node| !selector.selects_node(node.metadata.name.as_deref().unwrap_or_default()));
     for node in nodes {
         let Some(status) = &node.status else { continue };
         let name = node.metadata.name.clone().unwrap_or_default();
@@ -256,6 +259,21 @@ mod tests {
         };
         let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
         assert_eq!((plan.claims.len(), plan.blocked.len(), plan.others.len()), (0, 0, 1));
+    }
+
+    #[test]
+    fn devices_of_selected_nodes_are_explained_first() {
+        let many: [(&str, bool); LISTED_MAX] = [("/dev/x", true); LISTED_MAX];
+        let nodes: [StorageNode; 2] = [node("a", &many, &[]), node("b", &[("/dev/y", false)], &[])];
+        let wish: DeviceSelector = DeviceSelector {
+            nodes: vec!["b".to_owned()],
+            ..DeviceSelector::default()
+        };
+        let why: String = plan("default", true, &Selector::new(&wish, &[]), &nodes).why_nothing();
+        assert!(
+            why.starts_with("/dev/y of b (1 GiB): holds an ext4 filesystem"),
+            "{why}"
+        );
     }
 
     #[test]

@@ -99,8 +99,8 @@ fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> 
     if known.read_only {
         return Some("is read-only".to_owned());
     }
-    if let Some(place) = mounted_at(places, &known.number) {
-        return Some(format!("is mounted at {place}"));
+    if let Some(mounted) = mounted(places, &known.number) {
+        return Some(mounted);
     }
     if is_swap(places, node) {
         return Some("is used as swap space".to_owned());
@@ -136,21 +136,23 @@ fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> 
 /// Another partition of the same disk that is mounted, or that a device stands on, as the verified root of an immutable system does.
 pub(super) fn system_partition(places: &Places, known: &KernelDevice) -> Option<String> {
     let is_used = |(number, folder): &&(String, PathBuf)| {
-        mounted_at(places, number).is_some() || !names(&folder.join("holders")).is_empty()
+        mounted(places, number).is_some() || !names(&folder.join("holders")).is_empty()
     };
     let (_, folder) = known.siblings.iter().find(is_used)?;
     Some(folder.file_name()?.display().to_string())
 }
 
-/// Where a device is mounted, as the first process sees it if that may be looked at, else as this one does.
-fn mounted_at(places: &Places, number: &str) -> Option<String> {
+/// Says where a device is mounted, as the first process sees it if that may be looked at, else as this one does. A container sees
+/// only directories of the node's filesystems, at places that mean nothing there.
+fn mounted(places: &Places, number: &str) -> Option<String> {
     let tables = ["1/mountinfo", "self/mountinfo"].map(|table| text(&places.proc.join(table)));
-    tables.iter().flat_map(|table| table.lines()).find_map(|line| {
-        let mut fields = line.split(' ');
-        (fields.nth(2)? == number)
-            .then(|| fields.nth(1))
-            .flatten()
-            .map(|place| place.replace("\\040", " "))
+    let mounts = tables.iter().flat_map(|table| table.lines()).filter_map(|line| {
+        let mut fields = line.split(' ').skip(2);
+        (fields.next()? == number).then(|| fields.next().zip(fields.next()))?
+    });
+    Some(match mounts.min_by_key(|(root, _)| *root != "/")? {
+        ("/", place) => format!("is mounted at {}", place.replace("\\040", " ")),
+        _ => "is mounted".to_owned(),
     })
 }
 

@@ -1,19 +1,24 @@
-//! The udev symlinks of devices, and which of them is stable when the kernel renumbers devices.
+//! The symlinks of devices, and which of them is stable when the kernel renumbers devices.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use cairn_client::sysfs::names;
-
-/// Folders below `/dev` with names that udev makes, the best first. Only those in the first belong to the device itself; the
-/// others change with what is on it, or with its place.
-const FOLDERS: [&str; 5] = [
-    "disk/by-id",
-    "disk/by-path",
-    "disk/by-partuuid",
-    "disk/by-uuid",
-    "mapper",
+/// The folder of the names that belong to the device itself. Others change with what is on it, or with its place.
+const BY_ID: &str = "disk/by-id";
+/// Folders whose links are no names of a device. Labels are not unique, and whoever writes to any device can choose them. Any process
+/// can write to `shm`. The others only have numbers.
+const SKIPPED: [&str; 7] = [
+    "disk/by-label",
+    "disk/by-partlabel",
+    "shm",
+    "block",
+    "char",
+    "disk/by-diskseq",
+    "pts",
 ];
+/// Enough for ZFS volumes in nested datasets.
+const DEPTH_MAX: usize = 8;
 /// Names by id that say nothing to people: one without such a beginning is preferred.
 const DULL: [&str; 6] = ["wwn-", "nvme-eui.", "nvme-nvme.", "scsi-3", "dm-uuid-", "lvm-pv-uuid-"];
 
@@ -21,19 +26,28 @@ const DULL: [&str; 6] = ["wwn-", "nvme-eui.", "nvme-nvme.", "scsi-3", "dm-uuid-"
 pub(super) struct Links(BTreeMap<PathBuf, Vec<PathBuf>>);
 
 impl Links {
-    /// Follows all links below `dev`.
+    /// Follows all links below `dev`, whatever has made them: udev, LVM, mdadm or a cloud's rules.
     pub(super) fn read(dev: &Path) -> Self {
-        let mut links: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-        for folder in FOLDERS {
-            let folder = dev.join(folder);
-            for name in names(&folder) {
-                let link = folder.join(name);
-                if let Ok(device) = link.canonicalize() {
-                    links.entry(device).or_default().push(link);
-                }
+        let mut links: Self = Self(BTreeMap::new());
+        links.add(dev, Path::new(""));
+        links.0.values_mut().for_each(|names| names.sort());
+        links
+    }
+
+    fn add(&mut self, dev: &Path, folder: &Path) {
+        if SKIPPED.iter().any(|skipped| folder == Path::new(skipped)) || folder.iter().count() > DEPTH_MAX {
+            return;
+        }
+        for entry in fs::read_dir(dev.join(folder)).into_iter().flatten().flatten() {
+            let Ok(kind) = entry.file_type() else { continue };
+            if kind.is_dir() {
+                self.add(dev, &folder.join(entry.file_name()));
+            } else if kind.is_symlink()
+                && let Ok(device) = entry.path().canonicalize()
+            {
+                self.0.entry(device).or_default().push(entry.path());
             }
         }
-        Self(links)
     }
 
     /// The other names of the device at `node`.
@@ -47,7 +61,7 @@ impl Links {
 pub(super) fn lasting(links: &[PathBuf]) -> Option<&PathBuf> {
     let by_id = links
         .iter()
-        .filter(|link| link.parent().is_some_and(|folder| folder.ends_with(FOLDERS[0])));
+        .filter(|link| link.parent().is_some_and(|folder| folder.ends_with(BY_ID)));
     by_id.min_by_key(|link| {
         let name = link.file_name().unwrap_or_default().to_string_lossy();
         (

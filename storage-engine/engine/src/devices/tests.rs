@@ -112,6 +112,41 @@ async fn an_empty_device_is_usable_and_keeps_its_lasting_name() {
 }
 
 #[tokio::test]
+async fn a_device_has_the_names_that_lvm_mdadm_and_udev_rules_give_it_but_no_label() {
+    let machine: Machine = Machine::new();
+    machine.device("sda", "8:0", SIZE_BYTES);
+    let names: [&str; 5] = [
+        "data",
+        "disk/azure/scsi1/lun0",
+        "md/stripe",
+        "storage/cairn",
+        "zvol/tank/a/b",
+    ];
+    let others: [&str; 3] = ["disk/by-partlabel/data", "shm/data", "block/8:0"];
+    for name in names.iter().chain(&others) {
+        let link: PathBuf = machine.at(&format!("dev/{name}"));
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(machine.at("dev/sda"), link).unwrap();
+    }
+    symlink(".", machine.at("dev/cycle")).unwrap();
+    let found: Vec<Device> = machine.look(&nobody()).await;
+    assert_eq!(found[0].links, names.map(|name| machine.at(&format!("dev/{name}"))));
+    assert_eq!(found[0].path, machine.at("dev/sda"));
+}
+
+#[tokio::test]
+async fn the_place_of_a_container_s_directory_is_not_taken_for_the_device_s() {
+    let machine: Machine = Machine::new();
+    machine.device("sda", "8:0", SIZE_BYTES);
+    let directory: &str = "30 1 8:0 /var/lib/cairn/certificates /etc/cairn-tls rw - ext4 /dev/sda rw\n";
+    let whole: String = format!("{directory}31 1 8:0 / /data rw - ext4 /dev/sda rw\n");
+    for (table, expected) in [(directory, "is mounted"), (&whole, "is mounted at /data")] {
+        machine.write("proc/self/mountinfo", table);
+        assert_eq!(machine.look(&nobody()).await[0].problem.as_deref(), Some(expected));
+    }
+}
+
+#[tokio::test]
 async fn what_is_in_use_or_holds_something_is_named() {
     let machine = Machine::new();
     machine.device("sda", "8:0", SIZE_BYTES);
