@@ -308,10 +308,11 @@ impl Target {
             // Only a person can tell that a copy is complete.
             Some(label) if unnamed && known.iter().any(|slot| slot.expected == Some(label.disk)) => {
                 Err(Status::failed_precondition(format!(
-                    "'{0}' is back. After a mount, it is opened within seconds. If it was copied there, run `cairn disk add {1}:{0} \
-                 --pool POOL` once the copy is complete",
+                    "'{}' is back. After a mount, it is opened within seconds. If it was copied there, run `cairn disk add {}:{} \
+                 --size SIZE --pool POOL` once the copy is complete",
                     target.path.display(),
-                    engine.config.name
+                    engine.config.name,
+                    target.path.parent().unwrap_or(&target.path).display()
                 )))
             }
             Some(_) => Ok(target),

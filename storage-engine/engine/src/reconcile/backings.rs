@@ -105,6 +105,8 @@ async fn follow_size(engine: &Engine, disk: DiskId, slot: &DiskView) -> Result<(
 async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(), DiskError> {
     let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
     let examine = move || {
+        // First, so that a mount during this look is left for the next one to find.
+        let filesystem: Option<u64> = filesystem_of(&path);
         let is_whole: bool = path.is_file() && !is_being_written(&path);
         let is_it: bool = is_whole
             && backend
@@ -112,7 +114,7 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
                 .ok()
                 .flatten()
                 .is_some_and(|label| label.disk == disk);
-        (filesystem_of(&path), is_it)
+        (filesystem, is_it)
     };
     let (filesystem, is_it): (Option<u64>, bool) = tokio::task::spawn_blocking(examine).await.unwrap_or_default();
     engine.disks.miss_on(disk, filesystem);
