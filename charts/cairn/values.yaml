@@ -105,10 +105,16 @@ csi:
     pod: {}
 
 # The sidecar and the classes for VolumeSnapshots and VolumeGroupSnapshots. They need the snapshot CRDs and a snapshot
-# controller, which k3s, k0s and Talos lack (docs/runbooks.md, NoSnapshots). If you install those later, run
-# `helm upgrade`.
+# controller, which k3s, k0s and Talos lack. If you install those yourself later, run `helm upgrade`.
 snapshots:
   enabled: true
+  # Kubernetes' snapshot controller with its CRDs, for a cluster that has neither (docs/kubernetes/snapshots.md).
+  controller:
+    enabled: false
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+    # As the top-level `pod`, for this component.
+    pod: {}
 
 # The backup worker, which runs BackupTargets and BackupSchedules (docs/kubernetes/backups.md).
 backups:

@@ -56,6 +56,7 @@ mod quota;
 mod revert;
 mod run;
 mod schedule;
+mod snapshot_api;
 mod volume;
 
 use std::path::PathBuf;
@@ -84,6 +85,14 @@ enum Command {
         task: pki::host::Task,
         #[arg(long, env = "CAIRN_NODE_NAME")]
         node: String,
+    },
+    /// Install the VolumeSnapshot CRDs. This runs before the chart's snapshot controller.
+    #[command(hide = true)]
+    SnapshotApi {
+        /// The directory with the CRDs.
+        dir: PathBuf,
+        /// Classes to create, as JSON.
+        classes: Vec<String>,
     },
     /// Write the CRDs, one file each.
     Definitions {
@@ -120,6 +129,10 @@ fn main() -> anyhow::Result<()> {
                     ended = run::until_ended() => ended,
                 }
             }),
+        Command::SnapshotApi { dir, classes } => tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(snapshot_api::install(&dir, &classes)),
         Command::Definitions { dirs } => crds::write(&dirs),
     }
 }

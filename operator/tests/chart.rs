@@ -114,7 +114,8 @@ fn every_pod_takes_the_common_values_and_its_own() {
     });
     let spec: Value = json!({"members": 5, "image": null, "nodeSelector": {"a": null}, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
     let values: String = format!("pod={common},cluster.spec={spec}");
-    let own: &str = "dashboard.enabled=true,backups.pod.nodeSelector.tier=backup,backups.pod.priorityClassName=low";
+    let own: &str = "dashboard.enabled=true,snapshots.controller.enabled=true,\
+        backups.pod.nodeSelector.tier=backup,backups.pod.priorityClassName=low";
     let Some(output) = template(&["--set-json", &values, "--set", own, "--set", "crds.install=false"]) else {
         return skip("it needs Helm");
     };
@@ -158,7 +159,7 @@ fn every_pod_takes_the_common_values_and_its_own() {
             _ => assert!(tier == "storage" && *toleration == common["tolerations"][0], "{object}"),
         }
     }
-    assert_eq!(pods, 5);
+    assert_eq!(pods, 6);
 }
 
 #[test]
@@ -193,6 +194,39 @@ fn network_policies_admit_every_port_that_a_pod_or_a_service_declares() {
         set.extend(ports.map(|port| format!("{} {}", selector["app.kubernetes.io/component"], port[field])));
     }
     assert_eq!((&declared, declared.len()), (&admitted, 6));
+}
+
+#[test]
+fn snapshot_classes_are_made_by_helm_or_else_by_the_snapshot_controller() {
+    let both: &str =
+        "snapshot.storage.k8s.io/v1/VolumeSnapshotClass,groupsnapshot.storage.k8s.io/v1/VolumeGroupSnapshotClass";
+    let older: &str = "snapshot.storage.k8s.io/v1/VolumeSnapshotClass";
+    for (apis, by_helm, has_groups) in [("none/v1", 0, true), (both, 2, true), (older, 1, false)] {
+        let values: &str = "snapshots.controller.enabled=true,crds.install=false";
+        let Some(output) = template(&["--api-versions", apis, "--set", values]) else {
+            return skip("it needs Helm");
+        };
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+        let pod = |name: &str| {
+            let is_it = |object: &&Value| object["kind"] == "Deployment" && object["metadata"]["name"] == name;
+            &objects.iter().find(is_it).unwrap()["spec"]["template"]["spec"]
+        };
+        let command: &Value = &pod("cairn-snapshot-controller")["initContainers"][0]["command"];
+        let classes: &[Value] = &command.as_array().unwrap()[3..];
+        let rendered = objects.iter().filter(|object| object["deletionPolicy"] == "Delete");
+        assert_eq!((rendered.count(), classes.len()), (by_helm, 2 - by_helm), "{apis}");
+        for class in classes {
+            let class: Value = serde_json::from_str(class.as_str().unwrap()).unwrap();
+            assert_eq!(class["metadata"]["annotations"]["meta.helm.sh/release-name"], "cairn");
+            // Another manager's version label would make the next release's upgrade conflict.
+            assert_eq!(
+                class["metadata"]["labels"],
+                json!({"app.kubernetes.io/managed-by": "Helm"})
+            );
+        }
+        let gate: String = format!("CSIVolumeGroupSnapshot={has_groups}");
+        assert!(pod("cairn-csi-controller").to_string().contains(&gate), "{apis}");
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ seccompProfile: {type: RuntimeDefault}
 {{/* The `pod` values of a component over the common ones, as JSON. Takes (list $ "component"). */}}
 {{- define "cairn.pod" -}}
 {{- $values := (index . 0).Values }}
-{{- $own := dict "operator" $values.operator "csi-controller" $values.csi.controller "csi-node" $values.csi.node "backup" $values.backups "dashboard" $values.dashboard }}
+{{- $own := dict "operator" $values.operator "csi-controller" $values.csi.controller "csi-node" $values.csi.node "backup" $values.backups "dashboard" $values.dashboard "snapshot-controller" $values.snapshots.controller }}
 {{- mergeOverwrite (deepCopy ($values.pod | default dict)) ((get $own (index . 1) | default dict).pod | default dict) | toJson }}
 {{- end }}
 
@@ -139,4 +139,25 @@ podAntiAffinity:
 {{/* Not empty where the cluster has the definition by which backup tools find changed blocks. */}}
 {{- define "cairn.changedBlocks" -}}
 {{- if and .Values.snapshots.enabled (.Capabilities.APIVersions.Has "cbt.storage.k8s.io/v1beta1/SnapshotMetadataService") }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if the chart runs a snapshot controller. */}}
+{{- define "cairn.snapshotController" -}}
+{{- if and .Values.snapshots.enabled (.Values.snapshots.controller).enabled }}true{{ end }}
+{{- end }}
+
+{{- define "cairn.snapshotApis" -}}
+[snapshot.storage.k8s.io/v1/VolumeSnapshotClass, groupsnapshot.storage.k8s.io/v1/VolumeGroupSnapshotClass]
+{{- end }}
+
+{{/* Takes (list $ "GROUP/VERSION/KIND"). */}}
+{{- define "cairn.snapshotClass" -}}
+apiVersion: {{ dir (index . 1) }}
+kind: {{ base (index . 1) }}
+metadata:
+  name: cairn
+  labels:
+    {{- include "cairn.labels" (list (index . 0) "csi") | nindent 4 }}
+driver: csi.cairn.storage
+deletionPolicy: Delete
 {{- end }}

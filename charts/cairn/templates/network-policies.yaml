@@ -1,6 +1,6 @@
 {{- if (.Values.networkPolicies).enabled }}
 {{- $open := dict "operator" 7413 "csi-controller" 7425 }}
-{{- range $component, $metrics := dict "operator" 7412 "csi-controller" 7410 "csi-node" 7411 "backup" 7413 "dashboard" 0 }}
+{{- range $component, $metrics := dict "operator" 7412 "csi-controller" 7410 "csi-node" 7411 "backup" 7413 "dashboard" 0 "snapshot-controller" 0 }}
 {{- $this := list $ $component }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -162,7 +162,7 @@ fn pack(dir: &Path, root: &Path, kernel: &Path, modules: &[&str]) -> Result<Imag
     fs::set_permissions(root.join("init"), fs::Permissions::from_mode(0o755))?;
     let files = dir.join("guest.cpio");
     // The sidecars of an image are most of it, and of no use without Kubernetes. An emulated CPU would take long to decompress it.
-    let pack = "find . ! -name 'csi-*' | busybox cpio -o -H newc >\"$0\"";
+    let pack = "find . ! -name 'csi-*' ! -name snapshot-controller | busybox cpio -o -H newc >\"$0\"";
     Tool::new("sh").args(["-c", pack]).arg(&files).dir(root).ok()?;
     let boot = fs::read_dir(kernel.join("boot"))?.flatten().map(|entry| entry.path());
     let mut images = boot.filter(|path| path.to_string_lossy().contains("vmlinuz"));

@@ -54,7 +54,7 @@ pub enum Origin {
 pub enum Group {
     /// What a cluster runs, kubectl and Helm
     Cluster,
-    /// Kubernetes' storage sidecars, which Cairn's image holds
+    /// Kubernetes' storage sidecars and snapshot controller, which Cairn's image holds
     Sidecars,
     /// Kubernetes' own suite for storage drivers
     Suites,
@@ -75,6 +75,11 @@ struct Batch {
     module: &'static str,
     programs: &'static [Program],
 }
+
+const SNAPSHOT_CONTROLLER: Program = program(
+    "snapshot-controller",
+    "github.com/kubernetes-csi/external-snapshotter/v8/cmd/snapshot-controller",
+);
 
 const CLUSTER: [Batch; 2] = [
     Batch {
@@ -113,10 +118,7 @@ const CLUSTER: [Batch; 2] = [
             program("kube-scheduler", "k8s.io/kubernetes/cmd/kube-scheduler"),
             program("kubectl", "k8s.io/kubernetes/cmd/kubectl"),
             program("kubelet", "k8s.io/kubernetes/cmd/kubelet"),
-            program(
-                "snapshot-controller",
-                "github.com/kubernetes-csi/external-snapshotter/v8/cmd/snapshot-controller",
-            ),
+            SNAPSHOT_CONTROLLER,
         ],
     },
 ];
@@ -144,6 +146,7 @@ const SIDECARS: [Batch; 1] = [Batch {
             "csi-snapshotter",
             "github.com/kubernetes-csi/external-snapshotter/v8/cmd/csi-snapshotter",
         ),
+        SNAPSHOT_CONTROLLER,
     ],
 }];
 
@@ -195,15 +198,28 @@ fn copy_definitions(dir: &Path) -> Result<()> {
     }
     let partial: PathBuf = dir.join("definitions.partial");
     fs::create_dir_all(&partial)?;
-    for module in ["external-snapshotter/client/v8", "external-snapshot-metadata/client"] {
-        copy_definitions_of(&format!("github.com/kubernetes-csi/{module}"), &partial)?;
+    let others: Vec<PathBuf> = definitions_of(root(), "external-snapshot-metadata/client")?;
+    for path in [snapshot_definitions(root())?, others].concat() {
+        fs::write(partial.join(path.file_name().unwrap_or_default()), fs::read(&path)?)?;
     }
     Ok(fs::rename(&partial, &to)?)
 }
 
-fn copy_definitions_of(module: &str, partial: &Path) -> Result<()> {
+/// The CRDs of the snapshot controller that a source tree pins. It must have been built, so that Go has the module.
+pub fn snapshot_definitions(source: &Path) -> Result<Vec<PathBuf>> {
+    definitions_of(source, "external-snapshotter/client/v8")
+}
+
+fn definitions_of(source: &Path, module: &str) -> Result<Vec<PathBuf>> {
     let listed = go("kubernetes")
-        .args(["list", "-m", "-f", "{{.Dir}}", module])
+        .current_dir(source.join(MODULES).join("kubernetes"))
+        .args([
+            "list",
+            "-m",
+            "-f",
+            "{{.Dir}}",
+            &format!("github.com/kubernetes-csi/{module}"),
+        ])
         .output()?;
     ensure!(
         listed.status.success(),
@@ -211,15 +227,10 @@ fn copy_definitions_of(module: &str, partial: &Path) -> Result<()> {
         String::from_utf8_lossy(&listed.stderr)
     );
     let from = Path::new(String::from_utf8(listed.stdout)?.trim()).join("config/crd");
-    for entry in fs::read_dir(&from).with_context(|| format!("no definitions in {}", from.display()))? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default();
-        // That of Kustomize is none.
-        if name != "kustomization.yaml" {
-            fs::write(partial.join(name), fs::read(&path)?)?;
-        }
-    }
-    Ok(())
+    let entries: fs::ReadDir = fs::read_dir(&from).with_context(|| format!("no definitions in {}", from.display()))?;
+    let mut paths: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+    paths.retain(|path| !path.ends_with("kustomization.yaml"));
+    Ok(paths)
 }
 
 /// The names of the storage sidecars.

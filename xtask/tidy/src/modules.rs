@@ -97,6 +97,7 @@ const OPERATOR_ROWS: Rows = &[
         "engines",
         "leader",
         "schedule",
+        "snapshot_api",
     ],
     &["health"],
     &["failover"],

@@ -1,6 +1,10 @@
 {{- $this := list . "csi-controller" }}
 {{- $snapshots := and .Values.snapshots.enabled (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1/VolumeSnapshotClass") }}
 {{- $groups := .Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1/VolumeGroupSnapshotClass" }}
+{{- if and (not $snapshots) (include "cairn.snapshotController" .) }}
+{{- $snapshots = true }}
+{{- $groups = true }}
+{{- end }}
 {{- /* A clone is refused while its source's replicas move. By default the next try could be 5 minutes later. */}}
 {{- $provisioner := list "--extra-create-metadata" "--default-fstype=ext4" "--immediate-topology=false" "--timeout=60s" "--retry-interval-max=30s" }}
 {{- if .Values.csi.storageCapacity }}

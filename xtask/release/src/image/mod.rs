@@ -65,6 +65,8 @@ pub const PACKAGES: [Package; 7] = [
 ];
 /// Where Cairn's programs and the sidecars are in the image.
 const PROGRAMS: &str = "usr/local/bin";
+/// Where the chart's snapshot controller finds its CRDs.
+const SNAPSHOT_CRDS: &str = "usr/share/cairn/snapshot-crds";
 
 /// What `cargo xtask image` takes.
 #[derive(Debug, Args)]
@@ -247,6 +249,12 @@ pub(crate) fn assemble(parts: &Parts<'_>) -> Result<(Image, Inventory)> {
     for program in go::sidecars() {
         base.program(Path::new(PROGRAMS).join(program), sidecars.join(program));
         inventory.add_go(&sidecars.join(program))?;
+    }
+    for path in go::snapshot_definitions(source)? {
+        base.text(
+            Path::new(SNAPSHOT_CRDS).join(path.file_name().unwrap_or_default()),
+            fs::read(&path)?,
+        );
     }
     let mut top = Layer::default();
     for (package, program) in OWN {
