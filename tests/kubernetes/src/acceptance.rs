@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use cairn_release::image;
+use cairn_release::image::{self, Profile};
 use cairn_support::progress;
 use clap::Args;
 
@@ -17,9 +17,9 @@ use crate::scenarios::report::Report;
 use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
-    NODES, alerts, backups, begin_with, claims, directories, drains, end, faults, getting_started, image_for_nodes,
-    installation, keys, lost_blocks, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage,
-    shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
+    Hardware, NODES, alerts, backups, begin_with, claims, directories, drains, end, faults, getting_started, image_of,
+    installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin, pool_upgrades, real_node, removal,
+    requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -86,12 +86,27 @@ pub(crate) struct Options {
         "shared_only", "undo_only", "teams_only", "scale_only",
     ])]
     lost_only: bool,
-    /// Only a pool in a directory, on nodes without a spare disk, and a power cut of the whole cluster. No other run has them.
+    /// Only a pool in a directory, on nodes without a spare disk, and a filesystem that is mounted late. No other run has them.
     #[arg(long, conflicts_with_all = [
         "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
         "shared_only", "undo_only", "teams_only", "scale_only", "lost_only",
     ])]
     directories_only: bool,
+    /// Only a real node, in QEMU: with NBD and with ublk, on md and on LVM. No other run has it.
+    #[arg(long, conflicts_with_all = [
+        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
+        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only", "directories_only",
+    ])]
+    real_node_only: bool,
+    /// Only the whole cluster switched off and on, with its control plane and DNS. No other run has that.
+    #[arg(long, conflicts_with_all = [
+        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
+        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only", "directories_only", "real_node_only",
+    ])]
+    outage_only: bool,
+    /// How many minutes after the first node the last one returns from that power cut.
+    #[arg(long, value_name = "MINUTES", default_value_t = 30, requires = "outage_only")]
+    apart: u32,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -120,6 +135,12 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(directories::NODES, |cluster, _, report| {
             directories::prove(cluster, report)
         })]
+    } else if options.real_node_only {
+        vec![(real_node::NODES, |cluster, _, report| real_node::prove(cluster, report))]
+    } else if options.outage_only {
+        vec![(NODES, |cluster, options, report| {
+            outage::prove(cluster, options.apart, report)
+        })]
     } else if options.undo_only {
         vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {
@@ -137,12 +158,24 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
 
 /// Runs everything on clusters of its own in `dir`, one after the other.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
-    let mut images: Vec<PathBuf> = vec![image_for_nodes(options.image.as_deref())?];
-    images.extend(options.shared_only.then(shared_filesystem::image).transpose()?);
+    // An unoptimised engine would need all of an emulated CPU for its heartbeats.
+    let profile: Profile = if options.real_node_only {
+        Profile::Release
+    } else {
+        Profile::Dev
+    };
+    let mut images: Vec<PathBuf> = vec![image_of(profile, options.image.as_deref())?];
+    let shares: bool = options.shared_only || options.real_node_only;
+    images.extend(shares.then(|| shared_filesystem::image(profile)).transpose()?);
+    let hardware: Hardware = match (options.real_node_only, options.directories_only) {
+        (true, _) => Hardware::RealNode,
+        (_, true) => Hardware::NoSpareDisks,
+        _ => Hardware::SpareDisks,
+    };
     let mut report = Report::default();
     let parts: Vec<(u8, Part)> = parts(options);
     for (number, (nodes, part)) in (1..).zip(&parts) {
-        let cluster: Cluster = begin_with(dir, *nodes, !options.directories_only, images.clone())?;
+        let cluster: Cluster = begin_with(dir, *nodes, hardware, images.clone())?;
         let result: Result<()> = part(&cluster, options, &mut report);
         report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
         let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();

@@ -1,5 +1,6 @@
 //! The subcommands of `cargo xtask kube`.
 
+use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process;
@@ -11,6 +12,8 @@ use cairn_support::{progress, target_dir};
 use clap::{Args, Subcommand};
 
 use crate::cluster::faults::Fault;
+use crate::cluster::machine::shell::{self, Ended};
+use crate::cluster::plan::Node;
 use crate::cluster::{self, Cluster, Wishes, folder, up};
 use crate::scenarios::newcomer;
 use crate::{acceptance, e2e, soak};
@@ -88,6 +91,9 @@ struct Up {
     /// How many nodes.
     #[arg(long, default_value_t = 3)]
     nodes: u8,
+    /// Makes the last node a virtual machine with Debian's kernel, systemd, a partitioned system disk and five spare disks of 1 GiB.
+    #[arg(long)]
+    real_node: bool,
     /// How many spare disks each node has. They appear as sda, sdb and so on, on that node alone.
     #[arg(long, default_value_t = 0)]
     disks: u8,
@@ -149,11 +155,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 Ok(())
             })
         }
-        Command::Exec { node, command } => {
-            let words = Cluster::open(&dir)?.on_node(node)?;
-            let failed = process::Command::new(&words[0]).args(&words[1..]).args(command).exec();
-            Err(failed).context("cannot run nsenter")
-        }
+        Command::Exec { node, command } => exec(&Cluster::open(&dir)?, node, command),
         Command::Fault { fault, target } => Cluster::open(&dir)?.inflict(*fault, target),
         Command::TryRelease { release, version } => newcomer::run(
             &dir,
@@ -167,10 +169,26 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
 }
 
+/// Ends this process with the command's exit code.
+fn exec(cluster: &Cluster, node: &str, command: &[String]) -> Result<()> {
+    let words: Vec<String> = cluster.on_node(node)?;
+    let node: &Node = cluster.plan.node(node)?;
+    if node.is_real {
+        let ended: Ended = shell::run(cluster, node, command)?;
+        io::stdout().write_all(&ended.stdout)?;
+        io::stdout().flush()?;
+        io::stderr().write_all(&ended.stderr)?;
+        process::exit(ended.code);
+    }
+    let failed: io::Error = process::Command::new(&words[0]).args(&words[1..]).args(command).exec();
+    Err(failed).context("cannot run nsenter")
+}
+
 fn start(dir: PathBuf, up_options: &Up) -> Result<()> {
     let cluster = up(&Wishes {
         dir,
         nodes: up_options.nodes,
+        has_real_node: up_options.real_node,
         disks: up_options.disks,
         disk_bytes: up_options.disk_size,
         images: up_options.image.clone(),

@@ -1,6 +1,7 @@
 //! `cargo xtask kube`: a real Kubernetes cluster on one machine, and the tests of Cairn on it.
 //!
-//! Each node has a kubelet, containerd, and namespaces of its own. There is no registry, no container engine and no systemd.
+//! Each node has a kubelet, containerd, and namespaces of its own. There is no registry and no container engine. One node can be
+//! a virtual machine.
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "the output of these commands is their purpose")]
 

@@ -154,6 +154,16 @@ pub const QEMU_SYSTEM: Package = Package {
     name: "qemu-system-x86",
     proof: Proof::Program("qemu-system-x86_64"),
 };
+/// Installs Debian for it.
+pub const MMDEBSTRAP: Package = Package {
+    name: "mmdebstrap",
+    proof: Proof::Program("mmdebstrap"),
+};
+/// `sfdisk`, which partitions its disk.
+pub const FDISK: Package = Package {
+    name: "fdisk",
+    proof: Proof::Program("sfdisk"),
+};
 /// `mount`, `umount` and `losetup`.
 pub const MOUNT: Package = Package {
     name: "mount",

@@ -20,6 +20,17 @@ pub(crate) const AUDIT_LOG: &str = "audit.log";
 /// The container runtime that imports images before any node runs.
 pub(crate) const IMPORTER: &str = "importer";
 
+/// The cluster's name server.
+pub(crate) const DNS: &str = "dns";
+/// The other programs of the control plane.
+pub(crate) const PROGRAMS: [&str; 5] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "snapshot-controller",
+];
+
 /// Writes what the control plane is configured with: keys, tokens, and everybody's credentials.
 pub(crate) fn prepare(plan: &Plan) -> Result<()> {
     let pki = plan.dir.join("pki");
@@ -161,7 +172,7 @@ fn services(plan: &Plan) -> Vec<Service> {
             .args("--feature-gates=CSIVolumeGroupSnapshot=true")
             .path("--kubeconfig", plan.kubeconfig("admin"))
             .needs(plan.dir.join(DEFINED)),
-        program("dns")
+        program(DNS)
             .path("-conf", plan.dir.join("Corefile"))
             .needs(&certificate),
         Service::new(IMPORTER, plan.programs.join("containerd"))

@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::Cluster;
 use super::plan::Plan;
+use super::processes::Process;
 use super::{folder, groups, loops};
 
 /// A fault, or the end of one.
@@ -33,6 +34,10 @@ pub(crate) enum Fault {
     Plug,
     /// Kill a process of the control plane, such as kube-apiserver; it is started again within a second
     Kill,
+    /// Kill a process of the control plane, such as dns, until `start`
+    Stop,
+    /// Start it again
+    Start,
     /// Stop a process of the control plane until `resume`
     Freeze,
     /// Let it go on
@@ -42,6 +47,11 @@ pub(crate) enum Fault {
 impl Cluster {
     /// Brings a fault upon a node or a process of the control plane, or ends it.
     pub(crate) fn inflict(&self, fault: Fault, target: &str) -> Result<()> {
+        let is_real: bool = self.plan.node(target).is_ok_and(|node| node.is_real);
+        ensure!(
+            !is_real || !matches!(fault, Fault::Renew | Fault::Reinstall | Fault::Move),
+            "{target} is a real node, whose disks and address cannot be replaced"
+        );
         match fault {
             Fault::PowerOff => self.power_off(target),
             Fault::PowerOn => self.power_on(target),
@@ -51,12 +61,14 @@ impl Cluster {
             Fault::Unplug => self.set_port(target, "down"),
             Fault::Plug => self.set_port(target, "up"),
             Fault::Kill => self.signal(target, Signal::SIGKILL),
+            Fault::Stop => self.stop(target),
+            Fault::Start => fs::remove_file(self.off(target)).with_context(|| format!("{target} was not stopped")),
             Fault::Freeze => self.signal(target, Signal::SIGSTOP),
             Fault::Resume => self.signal(target, Signal::SIGCONT),
         }
     }
 
-    /// The page cache of the machine survives, so this tells of failing over, not of durability.
+    /// Except on a real node, the page cache survives, so this tells of failing over, not of durability.
     fn power_off(&self, node: &str) -> Result<()> {
         let node = self.plan.node(node)?;
         let process = self.node_process(node)?;
@@ -130,6 +142,13 @@ impl Cluster {
         let port = self.plan.node(node)?.port();
         self.tool(&system("ip"))?.args(["link", "set", &port, state]).ok()?;
         Ok(())
+    }
+
+    fn stop(&self, program: &str) -> Result<()> {
+        let process: Option<Process> = self.control_plane()?.child(program);
+        let process: Process = process.with_context(|| format!("the control plane runs no {program}"))?;
+        File::create(self.off(program))?;
+        process.end()
     }
 
     fn signal(&self, program: &str, signal: Signal) -> Result<()> {

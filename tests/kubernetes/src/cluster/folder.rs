@@ -63,10 +63,12 @@ pub(crate) fn plan_nodes(dir: &Path, wishes: &Wishes) -> Result<Vec<Node>> {
                 number,
                 disks: Vec::new(),
                 moves: 0,
+                is_real: wishes.has_real_node && number == wishes.nodes,
             };
             let files = dir.join(node.name()).join("disks");
             fs::create_dir_all(&files)?;
-            for letter in (b'a'..).take(usize::from(wishes.disks)) {
+            let disks: u8 = if node.is_real { 0 } else { wishes.disks };
+            for letter in (b'a'..).take(usize::from(disks)) {
                 let name = format!("sd{}", char::from(letter));
                 let device = devices::make_disk(&files.join(&name), wishes.disk_bytes)?;
                 node.disks.push(Disk { name, device });

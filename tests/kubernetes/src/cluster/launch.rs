@@ -5,7 +5,7 @@ use cairn_support::apt::{self, BUSYBOX, IPROUTE, NFTABLES, OPENSSL, RUNC, UTIL_L
 use cairn_support::go::{self, Group, Origin};
 use cairn_tests::Tool;
 
-use super::{Cluster, Wishes, folder};
+use super::{Cluster, Wishes, folder, machine};
 
 /// Gets everything that a cluster is made of, and starts it.
 pub(crate) fn up(wishes: &Wishes) -> Result<Cluster> {
@@ -15,6 +15,9 @@ pub(crate) fn up(wishes: &Wishes) -> Result<Cluster> {
 /// [`up`], with a choice of where Kubernetes comes from.
 pub(crate) fn up_from(origin: Origin, wishes: &Wishes) -> Result<Cluster> {
     apt::ensure(&[BUSYBOX, IPROUTE, NFTABLES, OPENSSL, RUNC, UTIL_LINUX])?;
+    if wishes.has_real_node {
+        machine::system::fetch()?;
+    }
     let programs = go::ensure_built(&[Group::Cluster], origin)?;
     print!("{}", Tool::new(programs.join("kubelet")).arg("--version").ok()?.stdout);
     if Cluster::open(&wishes.dir).is_ok_and(|cluster| cluster.has_started()) {

@@ -9,6 +9,7 @@ mod groups;
 pub(crate) mod images;
 mod launch;
 mod loops;
+pub(crate) mod machine;
 mod node;
 pub(crate) mod plan;
 pub(crate) mod pod_logs;
@@ -22,6 +23,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,6 +33,7 @@ use cairn_tests::{Tool, wait};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
+pub(crate) use control::{DNS, PROGRAMS as CONTROL_PROGRAMS};
 pub(crate) use devices::MODEL as DISK_MODEL;
 pub(crate) use launch::{up, up_from};
 use plan::{Node, Plan};
@@ -48,11 +51,21 @@ const STARTED: &str = "started";
 /// What the control plane is called where nodes have their names.
 pub(crate) const CONTROL_PLANE: &str = "control-plane";
 
+/// How many times as long everything may take in this process, once it has started a real node: its CPUs may be emulated.
+static SLOWDOWN: AtomicU32 = AtomicU32::new(1);
+
+/// How long to wait for what takes `limit` at most on ordinary nodes.
+pub(crate) fn patience(limit: Duration) -> Duration {
+    limit * SLOWDOWN.load(Ordering::Relaxed)
+}
+
 /// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
 pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let began: Instant = Instant::now();
     let pause = || (began.elapsed() / 8).clamp(Duration::from_secs(1), Duration::from_secs(3));
-    wait::until(what, limit, || probe().inspect_err(|_| thread::sleep(pause())))
+    wait::until(what, patience(limit), || {
+        probe().inspect_err(|_| thread::sleep(pause()))
+    })
 }
 
 /// What a cluster is to have.
@@ -62,7 +75,9 @@ pub(crate) struct Wishes {
     pub(crate) dir: PathBuf,
     /// How many nodes.
     pub(crate) nodes: u8,
-    /// How many spare disks each node has.
+    /// Whether the last of them is [a real node](machine).
+    pub(crate) has_real_node: bool,
+    /// How many spare disks each of the others has.
     pub(crate) disks: u8,
     /// How large each is.
     pub(crate) disk_bytes: u64,
@@ -80,6 +95,9 @@ impl Cluster {
     /// Starts a cluster of Kubernetes' `programs` and waits until it runs pods. If that fails, what there is of it stays to be looked
     /// at, until [`remove`] is called.
     pub(crate) fn start(programs: PathBuf, wishes: &Wishes) -> Result<Self> {
+        if wishes.has_real_node {
+            SLOWDOWN.store(4, Ordering::Relaxed);
+        }
         // Who imports them has another working directory; and a wrong name is better told now than when half of the cluster runs.
         let archives = wishes
             .images
@@ -208,10 +226,14 @@ impl Cluster {
             Ok(())
         })?;
         for node in &self.plan.nodes {
-            folder::copy_images(
-                &self.plan.dir.join("images"),
-                &self.plan.node_dir(node).join(folder::KEPT).join("var/lib/containerd"),
-            )?;
+            let (images, kept): (PathBuf, PathBuf) = (
+                self.plan.dir.join("images"),
+                self.plan.node_dir(node).join(folder::KEPT),
+            );
+            match node.is_real {
+                true => machine::system::write(&self.plan, node, &images)?,
+                false => folder::copy_images(&images, &kept.join("var/lib/containerd"))?,
+            }
         }
         Ok(())
     }
@@ -285,8 +307,23 @@ impl Cluster {
 
     /// The words before a command that run it on a node, as somebody would who has logged in there.
     pub(crate) fn on_node(&self, node: &str) -> Result<Vec<String>> {
-        let process = self.node_process(self.plan.node(node)?)?;
+        let node: &Node = self.plan.node(node)?;
+        let process: Process = self.node_process(node)?;
+        if node.is_real {
+            let [program, dir]: [String; 2] =
+                [&self.plan.dir.join("program"), &self.plan.dir].map(|path| path.display().to_string());
+            return Ok([&program, "kube", "--dir", &dir, "exec", &node.name(), "--"]
+                .map(str::to_owned)
+                .into());
+        }
         Ok(entering(process, &["net", "mnt", "pid", "uts", "ipc"]))
+    }
+
+    /// containerd's client on a node.
+    fn ctr(&self, on_node: &[String]) -> Tool {
+        Tool::new(&on_node[0])
+            .args(&on_node[1..])
+            .arg(self.plan.programs.join("ctr"))
     }
 
     /// Imports an archive of images on every node that runs. Returns the names of those that do not.
@@ -297,12 +334,11 @@ impl Cluster {
         fs::copy(&archive, &shared)?;
         let mut off = Vec::new();
         for node in self.nodes() {
-            let ctr = self.plan.programs.join("ctr");
-            let Ok(process) = self.node_process(self.plan.node(&node)?) else {
+            let Ok(words) = self.on_node(&node) else {
                 off.push(node);
                 continue;
             };
-            images::import(&shared, || enter(process, &["net", "mnt", "pid"], &ctr))?;
+            images::import(&shared, || self.ctr(&words))?;
         }
         fs::remove_file(shared)?;
         Ok(off)
@@ -310,9 +346,8 @@ impl Cluster {
 
     /// Gives an image that every node has a second name.
     pub(crate) fn name_image(&self, image: &str, second: &str) -> Result<()> {
-        let ctr = self.plan.programs.join("ctr");
-        for node in &self.plan.nodes {
-            let ctr = enter(self.node_process(node)?, &["net", "mnt", "pid"], &ctr);
+        for node in self.nodes() {
+            let ctr: Tool = self.ctr(&self.on_node(&node)?);
             ctr.args(["--namespace", "k8s.io", "images", "tag", "--force", image, second])
                 .ok()?;
         }
@@ -369,7 +404,12 @@ pub(crate) fn inside(dir: &Path, part: &str) -> Vec<String> {
 pub(crate) fn run_inside(dir: &Path, part: &str) -> Result<()> {
     let plan = Plan::read(dir)?.context("there is no cluster in this folder")?;
     if part != CONTROL_PLANE {
-        return node::run(&plan, plan.node(part)?);
+        let node: &Node = plan.node(part)?;
+        return if node.is_real {
+            machine::run(&plan, node)
+        } else {
+            node::run(&plan, node)
+        };
     }
     let program = std::env::current_exe()?;
     control::run(&plan, |node| {

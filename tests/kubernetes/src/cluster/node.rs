@@ -113,10 +113,7 @@ fn make_devices(plan: &Plan, node: &Node, root: &Path) -> Result<()> {
 
 /// Makes the node a machine of its own for those who ask: by an id that stays, and by one that changes with each start.
 fn identify(node: &Node, dir: &Path, root: &Path) -> Result<()> {
-    fs::write(
-        root.join("etc/machine-id"),
-        format!("{:032x}\n", 0xca14_0000_u64 + u64::from(node.number)),
-    )?;
+    fs::write(root.join("etc/machine-id"), machine_id(node))?;
     let name = node.name();
     fs::write(root.join("etc/hostname"), format!("{name}\n"))?;
     fs::write(
@@ -128,6 +125,10 @@ fn identify(node: &Node, dir: &Path, root: &Path) -> Result<()> {
     WANTED
         .iter()
         .try_for_each(|(setting, value)| cover(dir, root, setting, value))
+}
+
+pub(super) fn machine_id(node: &Node) -> String {
+    format!("{:032x}\n", 0xca14_0000_u64 + u64::from(node.number))
 }
 
 /// Shows another value of a setting of the kernel on the node; what is written there goes nowhere.
@@ -176,7 +177,7 @@ fn services(plan: &Plan, node: &Node) -> Vec<Service> {
 }
 
 /// Where an absolute path is below another root.
-fn inside(root: &Path, path: &Path) -> PathBuf {
+pub(super) fn inside(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 

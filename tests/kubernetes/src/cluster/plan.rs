@@ -50,6 +50,9 @@ pub(crate) struct Node {
     /// How often it got another address.
     #[serde(default)]
     pub(crate) moves: u8,
+    /// Whether it is [a virtual machine](super::machine), and not a set of namespaces.
+    #[serde(default)]
+    pub(crate) is_real: bool,
 }
 
 /// A spare disk of a node.
@@ -143,6 +146,7 @@ mod tests {
                 number: 1,
                 disks: vec![disk],
                 moves: 0,
+                is_real: false,
             }],
         };
         plan.write().unwrap();

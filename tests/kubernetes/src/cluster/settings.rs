@@ -42,7 +42,10 @@ pub(crate) fn write(plan: &Plan) -> Result<()> {
 
 fn containerd(plan: &Plan, node: &Node) -> String {
     let cni = dir(plan, node).join("cni");
-    let runc = cairn_tests::command::system("runc");
+    let runc: PathBuf = match node.is_real {
+        true => "runc".into(),
+        false => cairn_tests::command::system("runc"),
+    };
     format!(
         r#"version = 3
 [plugins."io.containerd.cri.v1.images".pinned_images]
@@ -50,7 +53,7 @@ sandbox = "{PAUSE}"
 [plugins."io.containerd.cri.v1.images".registry]
 config_path = "{}"
 [plugins."io.containerd.cri.v1.runtime"]
-restrict_oom_score_adj = true
+restrict_oom_score_adj = {}
 # By default it reads the cgroups of every container each second.
 stats_collect_period = "1m"
 [plugins."io.containerd.cri.v1.runtime".cni]
@@ -60,11 +63,14 @@ conf_dir = "{}"
 runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc.options]
 BinaryName = "{}"
+SystemdCgroup = {}
 "#,
         plan.dir.join(REGISTRIES).display(),
+        !node.is_real,
         plan.programs.display(),
         cni.display(),
-        runc.display()
+        runc.display(),
+        node.is_real
     )
 }
 
@@ -83,7 +89,7 @@ fn network(node: &Node) -> Value {
 }
 
 fn kubelet(plan: &Plan, node: &Node) -> Value {
-    json!({
+    let mut settings: Value = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
         "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
@@ -106,7 +112,16 @@ fn kubelet(plan: &Plan, node: &Node) -> Value {
         },
         "imageGCHighThresholdPercent": 100,
         "enforceNodeAllocatable": [],
-    })
+    });
+    if node.is_real {
+        settings["cgroupDriver"] = json!("systemd");
+        settings["cgroupRoot"] = json!("/");
+        settings["enforceNodeAllocatable"] = json!(["pods"]);
+        // As the manual recommends them.
+        settings["shutdownGracePeriod"] = json!("90s");
+        settings["shutdownGracePeriodCriticalPods"] = json!("20s");
+    }
+    settings
 }
 
 fn proxy(plan: &Plan) -> Value {

@@ -262,7 +262,7 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
     let [pods, gnu] = images::write_suite(&target_dir(), &suites.join("agnhost"))?;
     let (mut images, mut values): (Vec<PathBuf>, Vec<&str>) = (vec![archive, pods, gnu], VALUES.into());
     if shared_filesystem::has_nfs_client() {
-        images.push(shared_filesystem::image()?);
+        images.push(shared_filesystem::image(Profile::Dev)?);
         values.push(shared_filesystem::ENABLED);
     } else {
         cairn_skip::skip(
@@ -274,6 +274,7 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
         &Wishes {
             dir: dir.to_owned(),
             nodes: NODES,
+            has_real_node: false,
             disks: DISKS,
             disk_bytes: DISK_BYTES,
             images,

@@ -1,16 +1,17 @@
-//! Cairn on nodes without a spare disk, as people have them: small, tainted, with a static `/dev`, and beside a Node without a kubelet.
-//! Then the pool grows, and the whole cluster loses power.
+//! Cairn on nodes without a spare disk, as people have them: small, tainted, with a static `/dev`, without the snapshot API, and
+//! beside a Node without a kubelet. Then the pool grows, and the whole cluster loses power.
 
 use anyhow::{Result, ensure};
 use cairn_support::progress::during;
 use serde_json::json;
 
-use super::installation::{self, NAMESPACE};
+use super::claims::claim;
+use super::installation;
 use super::printed::{run, shows};
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{apply, await_fields, kubectl, on_node, patiently, typed, wish};
-use super::{getting_started, plugin, upkeep, volumes};
+use super::typing::{apply, await_fields, delete, on_node, patiently, typed, wish};
+use super::{getting_started, plugin, snapshots, upkeep, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -21,14 +22,12 @@ const CLAIMED: &str = r#"{.status.conditions[?(@.type=="Claimed")].reason}"#;
 const MOUNT: &str = "mount -o loop /var/log/pools.ext4 /var/lib/cairn-pools";
 const ENGINES: &str = "kubectl get pods -n cairn-system -l app.kubernetes.io/component=engine";
 
-/// Gives each node a filesystem for its pools, so that the reserve does not depend on how full this machine is.
+/// Gives each node a filesystem for its pools, so that the reserve does not depend on how full this machine is. A real node has one.
 pub(crate) fn make_filesystems(cluster: &Cluster) -> Result<()> {
     let line: String =
         format!("truncate -s 20G /var/log/pools.ext4; mkfs.ext4 -q -E lazy_journal_init /var/log/pools.ext4; {MOUNT}");
-    cluster
-        .nodes()
-        .iter()
-        .try_for_each(|node| on_node(cluster, node, &line).map(drop))
+    let mut nodes = cluster.plan.nodes.iter().filter(|node| !node.is_real);
+    nodes.try_for_each(|node| on_node(cluster, &node.name(), &line).map(drop))
 }
 
 pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
@@ -36,6 +35,9 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     make_filesystems(cluster)?;
     report.install_s = during("helm install, on tainted nodes", |_| install(cluster))?;
     during("getting started", |_| getting_started::prove(cluster))?;
+    during("snapshots, with the chart's snapshot controller", |_| {
+        snapshots::prove(cluster)
+    })?;
     let recorders: Recorders = during("four recorders", |_| Recorders::start(cluster))?;
     let result: Result<()> = (|| {
         during("the pool grows, and no engine restarts", |_| grow(cluster, &recorders))?;
@@ -52,15 +54,28 @@ fn install(cluster: &Cluster) -> Result<f64> {
     for node in cluster.nodes() {
         on_node(cluster, &node, "rm /dev/loop[0-9]*")?;
     }
+    cluster.inflict(Fault::Stop, "snapshot-controller")?;
+    run(
+        cluster,
+        "kubectl get crds -o name | grep snapshot.storage | xargs kubectl delete",
+    )?;
     let absent = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "virtual", "labels": {"kubernetes.io/os": "linux"}}});
     apply(cluster, "virtual", &absent.to_string())?;
     typed(cluster, "taint nodes --all dedicated=storage:NoSchedule")?;
     let small: String = installation::chart().join("values-small.yaml").display().to_string();
-    let values: [&str; 2] = [
+    let values: [&str; 3] = [
+        "snapshots.controller.enabled=true",
         "pod.tolerations[0].key=dedicated,pod.tolerations[0].operator=Exists",
         "networkPolicies.enabled=true",
     ];
-    let seconds: f64 = installation::install_as_printed(cluster, &small, &values)?;
+    let seconds: f64 = installation::install_as_printed(cluster, Some(&small), &values)?;
+    let tolerant: String = claim("tainted", "").replace(
+        "  containers:",
+        "  tolerations: [{key: dedicated, operator: Exists}]\n  containers:",
+    );
+    apply(cluster, "tainted", &tolerant)?;
+    await_fields(cluster, "pod/tainted", "{.status.phase}", "Running")?;
+    delete(cluster, "tainted")?;
     typed(
         cluster,
         &format!("taint nodes {} dedicated-", cluster.nodes().join(" ")),
@@ -121,19 +136,8 @@ fn upgrade(cluster: &Cluster) -> Result<()> {
     let engine = json!({"engine": {"logFormat": "json", "overcommitPercent": 100, "scrubRateMiB": 0, "labels": {"team": "storage"}}});
     wish(cluster, "storagecluster/cairn", &engine.to_string())?;
     upkeep::upgrade(cluster)?;
-    patiently("all node plugins are new", || {
-        kubectl(
-            cluster,
-            &[
-                "rollout",
-                "status",
-                "daemonset/cairn-csi-node",
-                "-n",
-                NAMESPACE,
-                "--timeout=30s",
-            ],
-        )
-    })?;
+    installation::await_plugins(cluster)?;
+    shows(cluster, "helm get manifest cairn -n cairn-system", "SnapshotClass\n", 2)?;
     shows(cluster, &format!("{ENGINES},team=storage"), "Running", NODES.into())?;
     shows(
         cluster,

@@ -36,9 +36,10 @@ pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) ->
     install_with(cluster, chart, &devices, &set(values))
 }
 
-/// Installs with the manual's own pool, in a directory, and a file of values.
-pub(crate) fn install_as_printed(cluster: &Cluster, file: &str, values: &[&str]) -> Result<f64> {
-    install_with(cluster, &chart(), PRINTED_POOL, &format!(" -f '{file}'{}", set(values)))
+/// Installs with the manual's own pool, in a directory, and perhaps a file of values.
+pub(crate) fn install_as_printed(cluster: &Cluster, file: Option<&str>, values: &[&str]) -> Result<f64> {
+    let file: String = file.map(|file| format!(" -f '{file}'")).unwrap_or_default();
+    install_with(cluster, &chart(), PRINTED_POOL, &(file + &set(values)))
 }
 
 fn set(values: &[&str]) -> String {
@@ -117,6 +118,14 @@ pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
         ensure!(new.count() == engines, "they are {images}");
         Ok(())
+    })
+}
+
+/// Waits until all node plugins are as the chart has them now.
+pub(crate) fn await_plugins(cluster: &Cluster) -> Result<()> {
+    let line: String = format!("rollout status daemonset/cairn-csi-node -n {NAMESPACE} --timeout=30s");
+    patiently("all node plugins are new", || {
+        cluster.kubectl().args(line.split(' ')).ok().map(drop)
     })
 }
 

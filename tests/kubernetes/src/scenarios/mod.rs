@@ -20,9 +20,11 @@ pub(crate) mod mistakes;
 pub(crate) mod newcomer;
 pub(crate) mod node_pool;
 pub(crate) mod nodes;
+pub(crate) mod outage;
 pub(crate) mod plugin;
 pub(crate) mod pool_upgrades;
 mod printed;
+pub(crate) mod real_node;
 pub(crate) mod recorders;
 mod reinstallation;
 pub(crate) mod removal;
@@ -59,26 +61,41 @@ const DISKS: u8 = 1;
 const DISK_BYTES: u64 = 4 << 30;
 /// One more than a volume has replicas: where there is a place for another one, it has to be found.
 pub(crate) const NODES: u8 = 4;
+
+/// What the nodes of a scenario are like.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hardware {
+    SpareDisks,
+    NoSpareDisks,
+    /// The last node is a virtual machine, and the others have no spare disk.
+    RealNode,
+}
+
 /// The image that was named, or one of what is built here.
 pub(crate) fn image_for_nodes(named: Option<&Path>) -> Result<PathBuf> {
+    image_of(Profile::Dev, named)
+}
+
+pub(crate) fn image_of(profile: Profile, named: Option<&Path>) -> Result<PathBuf> {
     if let Some(archive) = named {
         return Ok(archive.to_owned());
     }
     let archive = target_dir().join("cairn-image-test.tar");
-    image::build(Profile::Dev, &archive)?;
+    image::build(profile, &archive)?;
     Ok(archive)
 }
 
 /// Starts a cluster whose nodes have the image and spare disks.
 pub(crate) fn begin(dir: &Path, nodes: u8, image: PathBuf) -> Result<Cluster> {
-    begin_with(dir, nodes, true, vec![image])
+    begin_with(dir, nodes, Hardware::SpareDisks, vec![image])
 }
 
-pub(crate) fn begin_with(dir: &Path, nodes: u8, has_disks: bool, images: Vec<PathBuf>) -> Result<Cluster> {
+pub(crate) fn begin_with(dir: &Path, nodes: u8, hardware: Hardware, images: Vec<PathBuf>) -> Result<Cluster> {
     crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
         nodes,
-        disks: if has_disks { DISKS } else { 0 },
+        has_real_node: hardware == Hardware::RealNode,
+        disks: if hardware == Hardware::SpareDisks { DISKS } else { 0 },
         disk_bytes: DISK_BYTES,
         images,
     })

@@ -30,6 +30,7 @@ pub(crate) fn run(dir: &Path, release: &Folder) -> Result<()> {
     let cluster: Cluster = crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
         nodes: 3,
+        has_real_node: false,
         disks: DISKS,
         disk_bytes: DISK_BYTES,
         images: Vec::new(),

@@ -13,9 +13,10 @@ use cairn_tests::{Tool, wait};
 
 use super::stall;
 use super::typing::{apply, calmly, kubectl};
-use crate::cluster::Cluster;
 use crate::cluster::pod_logs::PodLogs;
+use crate::cluster::{Cluster, patience};
 
+const SCRIPTS: &str = include_str!("recorder_scripts.yaml");
 const MANIFEST: &str = include_str!("recorders.yaml");
 /// All of them: the last one writes a block device.
 const PODS: [&str; 4] = ["recorder-0", "recorder-1", "recorder-2", "blocks-0"];
@@ -73,15 +74,18 @@ pub(crate) struct Recorders {
 
 impl Recorders {
     pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
-        let manifest = cluster.commands().join("recorders.yaml");
-        fs::write(&manifest, MANIFEST)?;
-        cluster.kubectl().args(["apply", "-f"]).arg(&manifest).ok()?;
+        Self::start_with(cluster, MANIFEST, &PODS)
+    }
+
+    /// Other pods, which run the scripts of the ConfigMap `recorder`.
+    pub(crate) fn start_with(cluster: &Cluster, manifest: &str, pods: &[&'static str]) -> Result<Self> {
+        apply(cluster, "recorders", &[SCRIPTS, manifest].join("---\n"))?;
         let recorders = Self {
             kubectl: cluster.commands().join("kubectl"),
             told: Arc::default(),
             is_over: Arc::default(),
         };
-        for pod in PODS {
+        for pod in pods {
             recorders.follow(pod);
         }
         recorders.listen(cluster.pod_logs());
@@ -91,8 +95,15 @@ impl Recorders {
 
     /// Adds [`SINGLE`]. From then on no node may go without asking.
     pub(crate) fn add_single(&self, cluster: &Cluster) -> Result<()> {
-        apply(cluster, "single", include_str!("single.yaml"))?;
-        self.follow(SINGLE);
+        self.add(cluster, "single", include_str!("single.yaml"), &[SINGLE])
+    }
+
+    /// Adds the pods of a manifest.
+    pub(crate) fn add(&self, cluster: &Cluster, name: &str, manifest: &str, pods: &[&'static str]) -> Result<()> {
+        apply(cluster, name, manifest)?;
+        for pod in pods {
+            self.follow(pod);
+        }
         self.await_all()
     }
 
@@ -130,7 +141,7 @@ impl Recorders {
 
     /// Waits until a pod has started and written after `since_ms`, and returns when that was, both by [`uptime_ms`].
     pub(crate) fn await_start(&self, pod: &str, since_ms: u64) -> Result<u64> {
-        wait::until(&format!("{pod} starts anew and writes"), PATIENCE, || {
+        wait::until(&format!("{pod} starts anew and writes"), patience(PATIENCE), || {
             self.told(pod)
                 .first_ms
                 .filter(|first| *first > since_ms)
@@ -141,11 +152,34 @@ impl Recorders {
 
     /// Starts each pod anew, so that it reads all its records.
     pub(crate) fn read_again(&self, cluster: &Cluster) -> Result<()> {
-        let since_ms: u64 = uptime_ms()?;
-        kubectl(cluster, &["delete", "pods", "-l", "test=records", "--wait=false"])?;
-        let pods: Vec<&str> = self.all().keys().copied().collect();
-        pods.iter()
-            .try_for_each(|pod| self.await_start(pod, since_ms).map(|_| ()))
+        self.restarted_by(|| kubectl(cluster, &["delete", "pods", "-l", "test=records", "--wait=false"]).map(drop))
+    }
+
+    /// Does something, and waits until each pod has started anew, read its records and written another.
+    pub(crate) fn restarted_by(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let before: Vec<(&str, usize)> = self.all().iter().map(|(pod, told)| (*pod, told.starts.len())).collect();
+        work()?;
+        before
+            .into_iter()
+            .try_for_each(|(pod, starts)| self.await_more_starts(pod, starts))
+    }
+
+    /// How often a pod has started.
+    pub(crate) fn starts(&self, pod: &str) -> usize {
+        self.told(pod).starts.len()
+    }
+
+    /// Waits until it has started more often than that, and has written since. This needs no common clock.
+    pub(crate) fn await_more_starts(&self, pod: &str, starts: usize) -> Result<()> {
+        wait::until(&format!("{pod} starts anew and writes"), patience(PATIENCE), || {
+            let told: Told = self.told(pod);
+            ensure!(
+                told.starts.len() > starts && told.first_ms.is_some(),
+                "it has not said so"
+            );
+            Ok(())
+        })
+        .inspect_err(|_| println!("{}", stall::describe(&self.kubectl)))
     }
 
     fn told(&self, pod: &str) -> Told {
@@ -156,7 +190,7 @@ impl Recorders {
     pub(crate) fn await_progress<'a>(&self, pods: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let start = Instant::now();
         for pod in pods {
-            wait::until(&format!("{pod} writes"), PATIENCE, || {
+            wait::until(&format!("{pod} writes"), patience(PATIENCE), || {
                 let told = self.told(pod);
                 ensure!(
                     told.at.is_some_and(|at| at > start),

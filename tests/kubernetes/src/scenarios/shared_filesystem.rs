@@ -21,9 +21,9 @@ pub(crate) fn has_nfs_client() -> bool {
 }
 
 /// Writes the node plugins' image.
-pub(crate) fn image() -> Result<PathBuf> {
+pub(crate) fn image(profile: Profile) -> Result<PathBuf> {
     let archive: PathBuf = target_dir().join("cairn-image-test-nfs.tar");
-    build_variant(Profile::Dev, true, &archive).map(|_| archive)
+    build_variant(profile, true, &archive).map(|_| archive)
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {

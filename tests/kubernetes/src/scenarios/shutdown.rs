@@ -27,13 +27,10 @@ pub(crate) const BOOT: Duration = Duration::from_secs(5);
 
 /// Shuts a node down and starts it again. Its engine and its guard, which have ended, must be replaced.
 pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
-    typed(cluster, &format!("taint node {node} --overwrite {TAINT}:NoSchedule"))?;
-    end_ordinary_pods(cluster, node)?;
-    end_critical_pods(cluster, node)?;
-    cluster.inflict(Fault::PowerOff, node)?;
+    shut_down(cluster, &[node.to_owned()])?;
     sleep(BOOT);
     cluster.inflict(Fault::PowerOn, node)?;
-    super::nodes::untaint(cluster, node, TAINT)?;
+    admit_pods(cluster, node)?;
     patiently(&format!("the engine and the guard of {node} run again"), || {
         let own: String = format!("-n {NAMESPACE} --field-selector=spec.nodeName={node}");
         let phases = |component: &str| {
@@ -56,6 +53,24 @@ pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
         Ok(())
     })?;
     takes_pods(cluster, node)
+}
+
+/// Shuts these nodes down at the same time.
+pub(super) fn shut_down(cluster: &Cluster, nodes: &[String]) -> Result<()> {
+    typed(
+        cluster,
+        &format!("taint node {} --overwrite {TAINT}:NoSchedule", nodes.join(" ")),
+    )?;
+    nodes.iter().try_for_each(|node| end_ordinary_pods(cluster, node))?;
+    nodes.iter().try_for_each(|node| {
+        end_critical_pods(cluster, node)?;
+        cluster.inflict(Fault::PowerOff, node)
+    })
+}
+
+/// Lets a node take pods again, as its kubelet would after the start.
+pub(super) fn admit_pods(cluster: &Cluster, node: &str) -> Result<()> {
+    super::nodes::untaint(cluster, node, TAINT)
 }
 
 /// The node's pods that have not ended.

@@ -57,10 +57,18 @@ pub(crate) fn prove(cluster: &Cluster, recorders: &Recorders, replaced: usize, r
 
 /// Upgrades to the same image under another tag.
 pub(crate) fn upgrade(cluster: &Cluster) -> Result<()> {
-    let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
-    cluster.name_image(image::NAME, &format!("{repository}:{TAG}"))?;
-    installation::upgrade_engines(cluster, TAG)?;
+    upgrade_to(cluster, TAG)
+}
+
+pub(super) fn upgrade_to(cluster: &Cluster, tag: &str) -> Result<()> {
+    cluster.name_image(image::NAME, &image_with(tag)?)?;
+    installation::upgrade_engines(cluster, tag)?;
     installation::await_ready(cluster)
+}
+
+pub(super) fn image_with(tag: &str) -> Result<String> {
+    let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
+    Ok(format!("{repository}:{tag}"))
 }
 
 /// Says that a node leaves for good, each time in another way, and drains it. When the drain ends, nothing may be left there.

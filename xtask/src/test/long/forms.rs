@@ -39,6 +39,8 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-salvage", &["kube", "--scratch", "test", "--salvage-only"]),
     kube("kube-lost", &["kube", "--scratch", "test", "--lost-only"]),
     kube("kube-directories", &["kube", "--scratch", "test", "--directories-only"]),
+    kube("kube-real-node", &["kube", "--scratch", "test", "--real-node-only"]),
+    kube("kube-outage", &["kube", "--scratch", "test", "--outage-only"]),
     kube("kube-pools", &["kube", "--scratch", "test", "--pools-only"]),
     kube("kube-scale", &["kube", "--scratch", "test", "--scale-only"]),
     kube("kube-velero", &["kube", "--scratch", "test", "--velero-only"]),
