@@ -71,10 +71,12 @@ pub(super) async fn resolve(context: &Context, name: &str) -> Result<String, Cli
             (status, _) => status?,
         };
         let cluster: ClusterView = ClusterView::new(&status);
-        let disks = cluster.nodes.iter().flat_map(|node| &node.disks);
-        let picked: Result<String, CliError> = match pick(&disks.collect::<Vec<_>>(), name) {
+        let mut disks: Vec<DiskView> = cluster.nodes.iter().flat_map(|node| node.disks.clone()).collect();
+        for missing in disks.iter_mut().filter(|disk| disk.disk_id.is_empty()) {
+            missing.disk_id = former(&status, &format!("{}:{}", missing.node, missing.path)).unwrap_or_default();
+        }
+        let picked: Result<String, CliError> = match pick(&Vec::from_iter(&disks), name) {
             Err(error) if error.kind == Kind::NotFound => former(&status, name).ok_or(error),
-            Ok(id) if id.is_empty() => Ok(former(&status, name).unwrap_or(id)),
             picked => picked,
         };
         match picked {
@@ -131,13 +133,10 @@ fn pick(disks: &[&DiskView], name: &str) -> Result<String, CliError> {
         let is_beginning = name.len() >= PREFIX_MIN && disk.disk_id.starts_with(&name.to_lowercase());
         is_beginning || name == format!("{}:{}", disk.node, disk.path)
     };
-    let meant: Vec<&str> = disks
-        .iter()
-        .filter(is_meant)
-        .map(|disk| disk.disk_id.as_str())
-        .collect();
+    let meant: Vec<&&DiskView> = disks.iter().filter(is_meant).collect();
+    let describe = |disk: &&&DiskView| format!("{} ({})", disk.disk_id, disk.state);
     match meant.as_slice() {
-        [only] => Ok((*only).to_owned()),
+        [only] => Ok(only.disk_id.clone()),
         [] => Err(CliError::new(
             Kind::NotFound,
             format!("the cluster has no disk '{name}'"),
@@ -148,7 +147,11 @@ fn pick(disks: &[&DiskView], name: &str) -> Result<String, CliError> {
         )),
         several => Err(CliError::new(
             Kind::Usage,
-            format!("'{name}' may be any of {} disks: {}", several.len(), several.join(", ")),
+            format!(
+                "'{name}' may be any of {} disks: {}",
+                several.len(),
+                Vec::from_iter(several.iter().map(describe)).join(", ")
+            ),
             "give the full id",
         )),
     }

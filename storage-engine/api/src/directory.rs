@@ -71,7 +71,15 @@ impl FromStr for Amount {
                 .ok()
                 .filter(|percent| *percent <= 100)
                 .map(Self::Percent),
-            None => text.parse().ok().map(|ByteSize(bytes)| Self::Bytes(bytes)),
+            None => {
+                // A StoragePool has Kubernetes' units, such as `Gi`.
+                let end: &str = if text.ends_with('i') { "B" } else { "" };
+                [text, end]
+                    .concat()
+                    .parse()
+                    .ok()
+                    .map(|ByteSize(bytes)| Self::Bytes(bytes))
+            }
         };
         amount.ok_or_else(|| format!("'{text}' is neither a size such as 50GiB, nor a share from 0% to 100%"))
     }
@@ -93,7 +101,10 @@ mod tests {
     #[test]
     fn sizes_and_shares_are_read_and_compared_with_a_disk() {
         let change = |text: &str| text.parse::<Amount>().unwrap().change(10 << 30, 100 << 30);
-        assert_eq!(["10GiB", "10%", "10300MiB", "10200MiB"].map(change), [Change::None; 4]);
+        assert_eq!(
+            ["10GiB", "10Gi", "10%", "10300MiB", "10200MiB"].map(change),
+            [Change::None; 5]
+        );
         assert_eq!(change("50 %"), Change::GrowTo(50 << 30));
         assert_eq!(change("1GB"), Change::ShrinkTo(953 << 20));
         for text in ["", "%", "101%", "-1%", "1.5%", "half"] {

@@ -4,12 +4,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use cairn_skip::skip;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::freezer::Freezer;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions};
+use serde_json::Value;
 
 use crate::life::{cairn, refused, until_said};
 
@@ -76,7 +77,14 @@ fn a_disk_keeps_the_reserve_grows_online_and_outlasts_a_full_filesystem() -> Res
         fs::remove_file(&directory)?;
         cluster.start_engines()?;
         until_said(cluster, "disk list", |said| said.contains("is not there any more"))?;
+        // At first its file cannot be opened.
+        let held: File = File::open(mount.join("cairn.disk"))?;
+        held.lock()?;
         std::os::unix::fs::symlink(&mount, &directory)?;
+        until_said(cluster, "disk list", |said| {
+            said.contains("failed") && !said.contains("is not there any more")
+        })?;
+        drop(held);
         until_said(cluster, "disk list", |said| {
             !said.contains("failed") && !said.contains("recovering")
         })?;
@@ -95,6 +103,8 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
         cairn(cluster, &command)?;
         cairn(cluster, "volume create v --size 8MiB --replicas 1 --pool files")?;
         write(cluster, 0..8)?;
+        let replica: Value = cluster.volume("v")?["replicas"][0].take();
+        let lost: &str = replica["disk_id"].as_str().context("the replica has no disk")?;
         let start_without = |cluster: &mut Cluster| -> Result<()> {
             cluster.engines[0].kill()?;
             fs::rename(&directory, &away)?;
@@ -130,7 +140,14 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
         start_without(cluster)?;
         File::create(directory.join("cairn.disk"))?;
         ensure!(cairn(cluster, &command)?.contains("100 MiB"));
-        Ok(())
+        cluster.engines[0].kill()?;
+        cluster.start_engines()?;
+        until_said(cluster, "disk list", |said| said.matches("cairn.disk").count() > 1)?;
+        refused(
+            cluster,
+            &format!("disk remove a:{}", file.display()),
+            &format!("{lost} (missing)"),
+        )
     })
 }
 
@@ -143,6 +160,9 @@ fn memory_other_files_and_other_nodes_disks_are_refused() -> Result<()> {
             directory.join("cairn.disk"),
         );
         refused(cluster, &add(Path::new("/dev/shm"), "--size 40MiB"), "tmpfs")?;
+        std::os::unix::fs::symlink("elsewhere", &directory)?;
+        refused(cluster, &command, "is behind the link")?;
+        fs::remove_file(&directory)?;
         fs::create_dir(&directory)?;
         refused(cluster, &format!("disk add a:{}", directory.display()), "needs a size")?;
         fs::write(&file, "somebody's notes")?;

@@ -83,6 +83,13 @@ impl DirectoryDisk {
                 )));
             }
         }
+        let is_broken = |path: &&Path| path.is_symlink() && !path.exists();
+        if let Some(link) = self.directory.ancestors().find(is_broken) {
+            return Err(self.refuse(format_args!(
+                "is behind the link {}, whose target the engine does not see: mount its filesystem, or name the target instead",
+                link.display()
+            )));
+        }
         if !self.directory.is_dir() && !self.creates_directory {
             return Err(self.refuse("does not exist: mount its filesystem, or create the directory"));
         }

@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cairn_api::directory::Amount;
@@ -15,6 +14,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statfs::statfs;
 use nix::sys::statvfs::{Statvfs, statvfs};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Local filesystems that keep what was flushed, by the magic numbers of `statfs(2)`.
 const DURABLE: [(u32, &str); 6] = [
@@ -87,9 +87,22 @@ pub(crate) fn check_filesystem(path: &Path) -> Result<(), String> {
     ))
 }
 
-/// The filesystem that a path is on, or would be on.
-pub(crate) fn filesystem_of(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|path| Some(path.metadata().ok()?.dev()))
+/// One mount of a filesystem. A bind mount has the device of its source, and the kernel reuses the ids of mounts, so it takes both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Mount {
+    device: (u32, u32),
+    id: u64,
+}
+
+impl Mount {
+    /// The one that a path is on, or would be on.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let examine = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok();
+        path.ancestors().find_map(examine).map(|status| Self {
+            device: (status.stx_dev_major, status.stx_dev_minor),
+            id: status.stx_mnt_id,
+        })
+    }
 }
 
 /// Allocates the holes of a file, as a copy may have them. It changes no content, so the disk may be in use.

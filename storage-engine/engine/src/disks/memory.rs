@@ -10,6 +10,7 @@ use cairn_api::ids::DiskId;
 use cairn_client::sysfs;
 use serde::{Deserialize, Serialize};
 
+use super::directory::Mount;
 use super::{DiskBackend, DiskSet};
 use crate::config::{DISKS_MAX, DiskDefaults};
 use crate::files;
@@ -88,6 +89,8 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
         if disks.views().iter().any(|view| view.id() == Some(added.id)) {
             continue;
         }
+        // First, since a filesystem may be mounted during the search.
+        let absent_on: Option<Mount> = Mount::of(&added.path).filter(|_| !added.path.is_file());
         let place = find(backend.as_ref(), &added);
         let config = defaults.disk(place.clone().unwrap_or(added.path), added.pool);
         let problem = match place {
@@ -98,7 +101,7 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
             )),
         };
         if let Some(problem) = problem {
-            disks.miss(added.id, config, problem);
+            disks.miss(added.id, config, problem, absent_on);
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::control::DiskHealth;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 
-use super::directory::filesystem_of;
+use super::directory::Mount;
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
 use crate::config::DiskConfig;
 use crate::ram::{self, Allowance, Region};
@@ -58,8 +58,8 @@ pub struct DiskView {
     pub recovered: Vec<GroupId>,
     /// Without a label: the disk that was added at this path.
     pub expected: Option<DiskId>,
-    /// With `expected`: the filesystem that the path was on when the disk was last looked for.
-    pub missed_on: Option<u64>,
+    /// With `expected`: the mount on which its file was last seen to be absent, if it ever was.
+    pub(crate) absent_on: Option<Mount>,
     /// The size of its device, if that has grown since it was formatted.
     pub grown_to_bytes: Option<u64>,
     /// Of a file: the size of its filesystem, as it was last found.
@@ -142,7 +142,7 @@ fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> Disk
         thread: None,
         recovered: Vec::new(),
         expected: None,
-        missed_on: None,
+        absent_on: None,
         grown_to_bytes: None,
         filesystem_bytes: None,
         health: None,
@@ -198,10 +198,9 @@ impl DiskSet {
     }
 
     /// Notes a disk that should be here and is not.
-    pub fn miss(&self, expected: DiskId, config: DiskConfig, reason: String) {
-        let missed_on: Option<u64> = filesystem_of(&config.path);
+    pub(crate) fn miss(&self, expected: DiskId, config: DiskConfig, reason: String, absent_on: Option<Mount>) {
         self.slots().push(DiskView {
-            missed_on,
+            absent_on,
             config,
             label: None,
             state: DiskState::Failed(reason),
@@ -214,11 +213,10 @@ impl DiskSet {
         });
     }
 
-    /// A missing disk was looked for on another filesystem.
-    pub(crate) fn miss_on(&self, expected: DiskId, filesystem: Option<u64>) {
-        for slot in self.slots().iter_mut().filter(|slot| slot.expected == Some(expected)) {
-            slot.missed_on = filesystem;
-        }
+    /// Changes what is known of a missing disk.
+    pub(crate) fn update_missing(&self, expected: DiskId, change: impl Fn(&mut DiskView)) {
+        let is_it = |slot: &&mut DiskView| slot.expected == Some(expected);
+        self.slots().iter_mut().filter(is_it).for_each(change);
     }
 
     /// Changes what is known of all regions of a disk.

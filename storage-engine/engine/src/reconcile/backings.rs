@@ -1,7 +1,8 @@
 //! Follows the devices and files beneath the disks: a disk grows with its device, and a missing file is opened when its filesystem is mounted.
 //!
-//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A disk that is
-//! back in any other way is left to a person: it may be half of a copy, and opening that would make the whole one count as rolled back.
+//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A file that
+//! appears on the mount where it was absent is left to a person: it may be half of a copy, and opening that would make the whole one count
+//! as rolled back. Any other is tried at each look, since its filesystem may be read-only at first.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,8 +17,8 @@ use cairn_reactor::backing::is_being_written;
 use tokio::task::JoinHandle;
 
 use super::watch::Task;
-use crate::disks::directory::{Space, filesystem_of};
-use crate::disks::{DiskBackend, DiskError, DiskView, growth};
+use crate::disks::directory::{Mount, Space};
+use crate::disks::{DiskBackend, DiskError, DiskState, DiskView, growth};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -106,26 +107,32 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
     let examine = move || {
         // First, so that a mount during this look is left for the next one to find.
-        let filesystem: Option<u64> = filesystem_of(&path);
-        let is_whole: bool = path.is_file() && !is_being_written(&path);
-        let is_it: bool = is_whole
-            && backend
-                .peek(&path)
-                .ok()
-                .flatten()
-                .is_some_and(|label| label.disk == disk);
-        (filesystem, is_it)
+        let mount: Option<Mount> = Mount::of(&path);
+        if !path.is_file() || is_being_written(&path) {
+            return Ok((mount, false));
+        }
+        let label = backend.peek(&path);
+        label.map(|label| (mount, label.is_some_and(|label| label.disk == disk)))
     };
-    let (filesystem, is_it): (Option<u64>, bool) = tokio::task::spawn_blocking(examine).await.unwrap_or_default();
-    engine.disks.miss_on(disk, filesystem);
-    if !is_it || filesystem == slot.missed_on {
+    let Ok(examined) = tokio::task::spawn_blocking(examine).await else {
+        return Ok(());
+    };
+    let (mount, is_it): (Option<Mount>, bool) = examined?;
+    if !is_it {
+        engine.disks.update_missing(disk, |slot| slot.absent_on = mount);
+    }
+    if !is_it || mount == slot.absent_on {
         return Ok(());
     }
     let _one_at_a_time = engine.adding.lock().await;
     if engine.meta.view().is_out_for_good(disk) || engine.is_draining() {
         return Ok(());
     }
-    tokio::task::block_in_place(|| engine.disks.add(&slot.config).and_then(|_| engine.start_disks()))?;
+    let opened = tokio::task::block_in_place(|| engine.disks.add(&slot.config).and_then(|_| engine.start_disks()));
+    opened.inspect_err(|error| {
+        let fail = |slot: &mut DiskView| slot.state = DiskState::Failed(error.to_string());
+        engine.disks.update_missing(disk, fail);
+    })?;
     tracing::info!(%disk, path = %slot.config.path.display(), "a missing disk is back");
     engine.wake.notify_one();
     Ok(())
