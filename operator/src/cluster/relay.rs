@@ -1,7 +1,7 @@
 //! The relay pod (`cairn-engine --relay`), which serves a node's volumes while its engine is upgraded.
 //!
 //! It only spares pods an I/O pause, so a relay that fails to start delays the upgrade for a bounded time. The next engine's upgrade waits,
-//! within the same bound, for the previous relay to exit, because that relay may be using this engine.
+//! also for a bounded time, for the previous relay to exit, because that relay may be using this engine.
 
 use std::time::Duration;
 
@@ -18,8 +18,10 @@ use crate::engines::CONFIG_ANNOTATION;
 use crate::hash::hash;
 use crate::pki::certificates::ENGINES;
 
-/// How long a relay may take to start or to end.
+/// How long a relay may take to end.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// How long it may take to start. A node that is slow to start it is as slow to start the new engine, so its pods need it most.
+const START_TIME_MAX: Duration = Duration::from_secs(300);
 /// What it needs of the engine's volumes.
 const VOLUMES: [&str; 3] = ["config", identity::VOLUME, "sockets"];
 
@@ -83,12 +85,12 @@ fn awaited(relay: &Pod, turn: &str, now: Timestamp) -> Option<String> {
     let (name, ends) = (node(relay), relay.metadata.deletion_timestamp.as_ref());
     let since: Timestamp = ends.or(relay.metadata.creation_timestamp.as_ref())?.0;
     // In both directions: the time is the API server's, and a wrong clock must not hold the upgrade up.
-    if now.duration_since(since).unsigned_abs() > 2 * PATIENCE {
-        return None;
-    }
+    let age: Duration = now.duration_since(since).unsigned_abs();
     match relay.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        _ if name != turn || ends.is_some() => Some(format!("the relay of {name} is handing its volumes back")),
-        None | Some("Pending") => Some(format!("{name} starts a relay for its volumes")),
+        _ if name != turn || ends.is_some() => {
+            (age <= 2 * PATIENCE).then(|| format!("the relay of {name} is handing its volumes back"))
+        }
+        None | Some("Pending") => (age <= START_TIME_MAX).then(|| format!("{name} starts a relay for its volumes")),
         Some(_) => None,
     }
 }
@@ -162,8 +164,8 @@ mod tests {
             )
             .is_some()
         };
-        assert!(waits("a", "Pending", 5) && waits("b", "Running", 5));
+        assert!(waits("a", "Pending", 5) && waits("a", "Pending", 200) && waits("b", "Running", 5));
         assert!(!waits("a", "Running", 5) && !waits("a", "Failed", 5));
-        assert!(!waits("a", "Pending", 61) && !waits("b", "Running", 61) && !waits("a", "Pending", -3600));
+        assert!(!waits("a", "Pending", 301) && !waits("b", "Running", 61) && !waits("a", "Pending", -3600));
     }
 }
