@@ -146,7 +146,7 @@ spec:
                   type: object
               type: object
               x-kubernetes-validations:
-                - message: "a pool in a directory selects only nodes: remove claim, regions and the selector's fields for devices"
+                - message: "a pool in a directory selects only nodes: remove directory, or else claim, regions and the selector's fields for devices"
                   rule: "!has(self.directory) || !((has(self.claim) && self.claim) || has(self.regions) || (has(self.selector) && (has(self.selector.devices) || has(self.selector.models) || has(self.selector.minSize) || has(self.selector.maxSize) || has(self.selector.rotational))))"
             status:
               description: The observed state.

@@ -262,6 +262,15 @@ fn values_that_cannot_be_are_refused_by_name() {
             "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[0].spec.directory.path=/mnt/../etc",
             "path",
         ),
+        (
+            "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[0].spec.directory.path=/var/lib/cairn",
+            "the engine's state",
+        ),
+        (
+            "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[0].spec.claim=true",
+            "selects devices",
+        ),
+        ("cluster.spec.engine.warningPercent=95", "alarmPercent (90)"),
         ("cluster.spec.engine.bufferMiB=1", "bufferMiB"),
         ("cluster.spec.failover.delaySeconds=5", "delaySeconds"),
         ("operator.pod.toleration[0].key=a", "toleration"),

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, kube(cel))]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.directory) || !((has(self.claim) && self.claim) || has(self.regions) || (has(self.selector) && (has(self.selector.devices) || has(self.selector.models) || has(self.selector.minSize) || has(self.selector.maxSize) || has(self.selector.rotational))))")
-    .message("a pool in a directory selects only nodes: remove claim, regions and the selector's fields for devices"))]
+    .message("a pool in a directory selects only nodes: remove directory, or else claim, regions and the selector's fields for devices"))]
 pub(crate) struct StoragePoolSpec {
     /// Allocate a file in a directory of each selected node as its disk, instead of claiming devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,8 @@
 //! Keeps the chart's `values.schema.json` in step with the CRDs, so that Helm refuses an invalid `cluster.spec` or pool.
 //!
 //! The file ends with the generated `definitions`. After a change of the CRDs, `CAIRN_UPDATE=1` rewrites them. Helm cannot evaluate CEL,
-//! so the simple rules are translated. The others are left to the API server ([`crate::defaults`]).
+//! so the simple rules are translated. The chart's `checks.yaml` has a few more, and the others are left to the API server
+//! ([`crate::defaults`]).
 
 use std::path::{Path, PathBuf};
 
