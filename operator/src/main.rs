@@ -116,23 +116,21 @@ fn main() -> anyhow::Result<()> {
             .build()?
             .block_on(run::run(args)),
         Command::Backups(args) => backups::run(args),
-        Command::Guard => tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?
-            .block_on(run::until_ended()),
-        Command::Certificate { task, node } => tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?
-            .block_on(async {
-                tokio::select! {
-                    done = pki::host::run(task, node) => done,
-                    ended = run::until_ended() => ended,
-                }
-            }),
-        Command::SnapshotApi { dir, classes } => tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?
-            .block_on(snapshot_api::install(&dir, &classes)),
+        Command::Guard => on_one_thread(run::until_ended()),
+        Command::Certificate { task, node } => on_one_thread(async {
+            tokio::select! {
+                done = pki::host::run(task, node) => done,
+                ended = run::until_ended() => ended,
+            }
+        }),
+        Command::SnapshotApi { dir, classes } => on_one_thread(snapshot_api::install(&dir, &classes)),
         Command::Definitions { dirs } => crds::write(&dirs),
     }
+}
+
+fn on_one_thread(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
 }

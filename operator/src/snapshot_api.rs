@@ -11,20 +11,23 @@ use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition as Crd;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
-use kube::{Client, ResourceExt as _};
-use tokio::time::sleep;
+use kube::runtime::wait::await_condition;
+use kube::runtime::wait::conditions::is_crd_established;
+use kube::{Client, Config, ResourceExt as _};
+use tokio::time::timeout;
+
+use crate::run;
 
 /// The field manager, by which these CRDs are known again.
 const MANAGER: &str = "cairn-snapshot-controller";
 const REMEDY: &str = "so this cluster may have a snapshot controller already. Set snapshots.controller.enabled=false. If it has \
     none, install the one of these CRDs' release";
-const PAUSE: Duration = Duration::from_millis(500);
 /// Kubernetes restarts the container after that.
 const ESTABLISHED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Creates or updates the CRDs in `dir`. Then creates those of `classes` that are absent; Helm adopts them at the next upgrade.
 pub(crate) async fn install(dir: &Path, classes: &[String]) -> Result<()> {
-    let client: Client = Client::try_default().await?;
+    let client: Client = run::client(&Config::infer().await?, ESTABLISHED_TIME_MAX)?;
     let (api, params): (Api<Crd>, PatchParams) = (Api::all(client.clone()), PatchParams::apply(MANAGER));
     let crds: Vec<Crd> = read(dir)?;
     refuse_others(&api, &crds).await?;
@@ -36,10 +39,12 @@ pub(crate) async fn install(dir: &Path, classes: &[String]) -> Result<()> {
             }
             applied => applied?,
         };
-        let established = tokio::time::timeout(ESTABLISHED_TIME_MAX, await_established(&api, &name));
-        established
-            .await
-            .with_context(|| format!("the CRD {name} is not established"))??;
+        timeout(
+            ESTABLISHED_TIME_MAX,
+            await_condition(api.clone(), &name, is_crd_established()),
+        )
+        .await
+        .with_context(|| format!("the CRD {name} is not established"))??;
     }
     for class in classes {
         let class: DynamicObject = serde_json::from_str(class)?;
@@ -73,17 +78,6 @@ async fn refuse_others(api: &Api<Crd>, crds: &[Crd]) -> Result<()> {
         );
     }
     Ok(())
-}
-
-async fn await_established(api: &Api<Crd>, name: &str) -> Result<()> {
-    loop {
-        let conditions = api.get(name).await?.status.and_then(|status| status.conditions);
-        let mut conditions = conditions.into_iter().flatten();
-        if conditions.any(|condition| condition.type_ == "Established" && condition.status == "True") {
-            return Ok(());
-        }
-        sleep(PAUSE).await;
-    }
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     resourceNames: [{{ $kind }}s.{{ $group }}, {{ $kind }}contents.{{ $group }}, {{ $kind }}classes.{{ $group }}]
-    verbs: [get, create, patch]
+    verbs: [get, list, watch, create, patch]
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
