@@ -7,7 +7,6 @@ use anyhow::Result;
 use cairn_tests::vm::Machine;
 use cairn_tests::wait;
 
-use crate::Way;
 use crate::kubelet::Kubelet;
 
 /// The guest's port that leads to the driver's socket.
@@ -39,29 +38,26 @@ fn socket() -> String {
 }
 
 /// Starts the driver, which asks the engine at this control address.
-pub(crate) fn start_driver(guest: &Machine, engine: &str, way: Way) -> Result<()> {
+pub(crate) fn start_driver(guest: &Machine, engine: &str, device: &str) -> Result<()> {
     // That of a driver that was killed is still there.
     guest.run(&format!("mkdir -p {KUBELET_DIR}/pods; rm -f {}", socket()))?;
     let flags: String = format!("--nbd-socket /run/cairn/nbd.sock --kubelet-dir {KUBELET_DIR}");
     background(
         guest,
         "driver",
-        &format!(
-            "cairn-csi node --name guest --engine {engine} {flags} --device {}",
-            way.name()
-        ),
+        &format!("cairn-csi node --name guest --engine {engine} {flags} --device {device}"),
     )?;
     patiently(guest, &format!("test -S {}", socket())).map(drop)
 }
 
 /// Starts the driver for the first time, and returns a kubelet that wants `volume` from it.
-pub(crate) fn serve_driver(guest: &Machine, engine: &str, way: Way) -> Result<Kubelet> {
+pub(crate) fn serve_driver(guest: &Machine, engine: &str, device: &str) -> Result<Kubelet> {
     forward(
         guest,
         &format!("TCP-LISTEN:{DRIVER}"),
         &format!("UNIX-CONNECT:{}", socket()),
     )?;
-    start_driver(guest, engine, way)?;
+    start_driver(guest, engine, device)?;
     let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
     Kubelet::new(driver, Path::new(KUBELET_DIR), "volume", "ext4")
 }

@@ -87,7 +87,7 @@ fn with_guest_of(
         let nbd = cluster.engines[0].config.nbd;
         guest.run("mkdir -p /run/cairn")?;
         forward(&guest, "UNIX-LISTEN:/run/cairn/nbd.sock", &format!("TCP:{HOST}:{nbd}"))?;
-        let kubelet: Kubelet = serve_driver(&guest, &first_engine(cluster), way).with_context(|| log(&guest))?;
+        let kubelet: Kubelet = serve_driver(&guest, &first_engine(cluster), way.name()).with_context(|| log(&guest))?;
         work(cluster, &guest, &kubelet).with_context(|| log(&guest))
     })
 }
@@ -151,7 +151,7 @@ fn outlives(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<()> {
     cluster.engines[0].wait_ready(Duration::from_secs(60))?;
     wait_for_more(guest, Duration::from_secs(40))?;
     guest.run("kill -9 $(cat /tmp/driver.pid)")?;
-    start_driver(guest, &first_engine(cluster), way)?;
+    start_driver(guest, &first_engine(cluster), way.name())?;
     wait_for_more(guest, Duration::from_secs(60))
 }
 

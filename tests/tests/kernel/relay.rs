@@ -110,7 +110,7 @@ END"#
         self.guest.run("grep 'has a connection back' /tmp/relay.log")?;
         self.terminate("driver")?;
         self.start_relay()?;
-        start_driver(self.guest, &self.control, self.way)
+        start_driver(self.guest, &self.control, self.way.name())
     }
 
     fn check_io_flushers(&self) -> Result<()> {
@@ -147,7 +147,7 @@ fn live(cluster: &Cluster, guest: &Machine, way: Way, event: Event) -> Result<()
     guest.run(&format!("echo {CRITICAL} >/proc/$PPID/oom_score_adj"))?;
     let node: Node<'_> = Node::join(cluster, guest, way)?;
     cluster.create_volume("volume", 256 * MIB)?;
-    let kubelet: Kubelet = serve_driver(guest, &node.control, way)?;
+    let kubelet: Kubelet = serve_driver(guest, &node.control, way.name())?;
     wait::until("the pod has its volume", PATIENCE, || kubelet.start())?;
     let dir: String = kubelet.target().display().to_string();
     guest.run(&format!("grep {dir} /proc/mounts | grep /dev/{}", way.name()))?;
