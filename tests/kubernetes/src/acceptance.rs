@@ -45,64 +45,52 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Only what nodes go through in maintenance, after the losses of power: drains, an upgrade, and new machines.
-    #[arg(long)]
+    #[arg(long, group = "only")]
     upkeep_only: bool,
     /// Only backups.
-    #[arg(long, conflicts_with = "upkeep_only")]
+    #[arg(long, group = "only")]
     backups_only: bool,
     /// Only disasters: all nodes reboot without an operator, are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
-    #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
+    #[arg(long, group = "only")]
     salvage_only: bool,
     /// Only node pools: the providers' upgrades, a graceful shutdown, and drains of cordoned, dead and single nodes. `--short` leaves them out.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     pools_only: bool,
     /// Only Velero: it backs a namespace up and restores it. No other run has it, since Velero is built from source first.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     velero_only: bool,
     /// Only the manual's commands: getting started, restores, upgrade and uninstall. `--short` has them, too.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     manual_only: bool,
     /// Only the steps that are timed for the performance page. Pass the `--image` of a release build.
-    #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only"])]
+    #[arg(long, group = "only")]
     timings_only: bool,
     /// Only ReadWriteMany volumes and an iSCSI export. No other run has them.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     shared_only: bool,
     /// Only the bin, reverts, rollbacks, hooks, branches and copies. No other run has them.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     undo_only: bool,
     /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
-    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only", "undo_only"])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     teams_only: bool,
     /// Only count the requests to the API server, with 10 and with 1,000 nodes.
-    #[arg(long, conflicts_with_all = [
-        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
-        "shared_only", "undo_only", "teams_only",
-    ])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     scale_only: bool,
     /// Only a lost block, in a PVC's events and in the dashboard. No other run has it.
-    #[arg(long, conflicts_with_all = [
-        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
-        "shared_only", "undo_only", "teams_only", "scale_only",
-    ])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     lost_only: bool,
     /// Only a pool in a directory, on nodes without a spare disk, and a filesystem that is mounted late. No other run has them.
-    #[arg(long, conflicts_with_all = [
-        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
-        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only",
-    ])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     directories_only: bool,
-    /// Only a real node, in QEMU: with NBD and with ublk, on md and on LVM. No other run has it.
-    #[arg(long, conflicts_with_all = [
-        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
-        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only", "directories_only",
-    ])]
+    /// Only a real node, in QEMU: with NBD and with ublk. No other run has it.
+    #[arg(long, group = "only", conflicts_with = "short")]
     real_node_only: bool,
+    /// Only the disks of such a node: its system disk, md and LVM. No other run has them.
+    #[arg(long, group = "only", conflicts_with = "short")]
+    real_disks_only: bool,
     /// Only the whole cluster switched off and on, with its control plane and DNS. No other run has that.
-    #[arg(long, conflicts_with_all = [
-        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
-        "shared_only", "undo_only", "teams_only", "scale_only", "lost_only", "directories_only", "real_node_only",
-    ])]
+    #[arg(long, group = "only", conflicts_with = "short")]
     outage_only: bool,
     /// How many minutes after the first node the last one returns from that power cut.
     #[arg(long, value_name = "MINUTES", default_value_t = 30, requires = "outage_only")]
@@ -137,6 +125,10 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         })]
     } else if options.real_node_only {
         vec![(real_node::NODES, |cluster, _, report| real_node::prove(cluster, report))]
+    } else if options.real_disks_only {
+        vec![(real_node::NODES, |cluster, _, report| {
+            real_node::prove_disks(cluster, report)
+        })]
     } else if options.outage_only {
         vec![(NODES, |cluster, options, report| {
             outage::prove(cluster, options.apart, report)
@@ -158,16 +150,13 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
 
 /// Runs everything on clusters of its own in `dir`, one after the other.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
+    let has_real_node: bool = options.real_node_only || options.real_disks_only;
     // An unoptimised engine would need all of an emulated CPU for its heartbeats.
-    let profile: Profile = if options.real_node_only {
-        Profile::Release
-    } else {
-        Profile::Dev
-    };
+    let profile: Profile = if has_real_node { Profile::Release } else { Profile::Dev };
     let mut images: Vec<PathBuf> = vec![image_of(profile, options.image.as_deref())?];
     let shares: bool = options.shared_only || options.real_node_only;
     images.extend(shares.then(|| shared_filesystem::image(profile)).transpose()?);
-    let hardware: Hardware = match (options.real_node_only, options.directories_only) {
+    let hardware: Hardware = match (has_real_node, options.directories_only) {
         (true, _) => Hardware::RealNode,
         (_, true) => Hardware::NoSpareDisks,
         _ => Hardware::SpareDisks,

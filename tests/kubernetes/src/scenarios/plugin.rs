@@ -1,9 +1,10 @@
 //! `kubectl cairn`, as kubectl finds it in the path.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_support::target_dir;
+use cairn_support::{cargo, target_dir};
 use cairn_tests::Tool;
 
 use super::installation::NAMESPACE;
@@ -23,12 +24,12 @@ pub(crate) fn shell(cluster: &Cluster, line: &str) -> Tool {
 }
 
 pub(crate) fn install_built(cluster: &Cluster) -> Result<()> {
-    let program = target_dir().join("debug/cairn");
-    ensure!(
-        program.exists(),
-        "there is no {}: run `cargo build` first",
-        program.display()
-    );
+    // Either was built for the image, unless the test was given one.
+    let built = ["debug/cairn", "release/cairn"].map(|path| target_dir().join(path));
+    let program: PathBuf = match built.into_iter().find(|path| path.exists()) {
+        Some(program) => program,
+        None => cargo::build(&["cairn"])?.join("cairn"),
+    };
     Ok(std::os::unix::fs::symlink(
         program,
         cluster.commands().join("kubectl-cairn"),

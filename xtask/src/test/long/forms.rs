@@ -40,6 +40,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-lost", &["kube", "--scratch", "test", "--lost-only"]),
     kube("kube-directories", &["kube", "--scratch", "test", "--directories-only"]),
     kube("kube-real-node", &["kube", "--scratch", "test", "--real-node-only"]),
+    kube("kube-real-disks", &["kube", "--scratch", "test", "--real-disks-only"]),
     kube("kube-outage", &["kube", "--scratch", "test", "--outage-only"]),
     kube("kube-pools", &["kube", "--scratch", "test", "--pools-only"]),
     kube("kube-scale", &["kube", "--scratch", "test", "--scale-only"]),

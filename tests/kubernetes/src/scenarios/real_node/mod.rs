@@ -1,9 +1,9 @@
 //! Cairn on [a real node](crate::cluster::machine), beside three others: everything once with NBD, and once with ublk.
 //!
-//! The node is tainted, so that its emulated CPUs run only an engine, a node plugin and the recorders.
+//! The node is tainted, so that its emulated CPUs run only an engine, a node plugin and the recorders. The pools on
+//! its own disks have a separate run, since those CPUs cannot serve both.
 
 mod pools;
-mod speeds;
 mod workloads;
 
 use anyhow::{Result, bail, ensure};
@@ -35,7 +35,7 @@ const UNCLEAN: [&str; 5] = [
 /// With effect from the next boot.
 const PREFER_UBLK: &str = "echo blacklist nbd >/etc/modprobe.d/nbd.conf; echo ublk_drv >/etc/modules-load.d/ublk.conf";
 
-pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
+fn install(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let platform: &str = "test $(stat -fc %T /sys/fs/cgroup) = cgroup2fs; test ! -e /sys/module/nbd; \
         systemd-inhibit --list | grep -q kubelet; uname -r";
     let kernel: String = patiently("the node is as expected", || on_node(cluster, NODE, platform))?;
@@ -46,6 +46,11 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     report.install_s = during("helm install, as printed", |_| {
         installation::install_as_printed(cluster, None, &[])
     })?;
+    Ok(())
+}
+
+pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
+    install(cluster, report)?;
     during("shared filesystems enabled", |_| {
         installation::upgrade(cluster, &[shared_filesystem::ENABLED])?;
         installation::await_plugins(cluster)
@@ -55,19 +60,29 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
         change(cluster, &recorders, "nbd")?;
         interrupt(cluster, &recorders, "nbd", PREFER_UBLK)?;
         change(cluster, &recorders, "ublk")?;
-        during("pools on a spare disk, md and LVM", |_| pools::create(cluster))?;
-        during("recorders on md and LVM", |_| workloads::add_local(cluster, &recorders))?;
+        interrupt(cluster, &recorders, "ublk", "true")
+    })();
+    recorders.count(&mut report.counts);
+    result
+}
+
+/// `claim: true` beside a system disk, and volumes on md and LVM.
+pub(crate) fn prove_disks(cluster: &Cluster, report: &mut Report) -> Result<()> {
+    install(cluster, report)?;
+    during("pools on a spare disk, md and LVM", |_| pools::create(cluster))?;
+    let recorders: Recorders = during("recorders on md and LVM", |_| workloads::start_local(cluster))?;
+    let result: Result<()> = (|| {
         during("the logical volume grows", |_| pools::extend(cluster))?;
-        interrupt(cluster, &recorders, "ublk", "true")?;
+        during("a power cut", |_| {
+            recorders.restarted_by(|| {
+                cluster.inflict(Fault::PowerOff, NODE)?;
+                cluster.inflict(Fault::PowerOn, NODE)
+            })
+        })?;
         during("the system disk is untouched", |_| pools::check_system_disk(cluster))
     })();
     recorders.count(&mut report.counts);
-    result?;
-    during("the speed of each kind of device", |_| {
-        typed(cluster, "delete statefulsets --all")?;
-        speeds::await_unstaged(cluster)?;
-        speeds::measure(cluster)
-    })
+    result
 }
 
 /// What no pod may notice.

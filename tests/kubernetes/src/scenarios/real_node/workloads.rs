@@ -20,8 +20,8 @@ pub(super) fn start(cluster: &Cluster) -> Result<Recorders> {
     Recorders::start_with(cluster, &manifest(&objects), &PODS)
 }
 
-/// Adds two with raw block devices, whose only replica is on the node. They have nowhere to move, and so would block an upgrade.
-pub(super) fn add_local(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
+/// Two with raw block devices, whose only replica is on the node.
+pub(super) fn start_local(cluster: &Cluster) -> Result<Recorders> {
     let mut objects: Vec<Value> = Vec::new();
     for pool in ["md", "lvm"] {
         objects.push(json!({
@@ -31,7 +31,7 @@ pub(super) fn add_local(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
         // Larger than any of the disks below it.
         objects.push(set(pool, &claim(pool, "ReadWriteOnce", "Block", "1100Mi")));
     }
-    recorders.add(cluster, "local", &manifest(&objects), &["md-0", "lvm-0"])
+    Recorders::start_with(cluster, &manifest(&objects), &["md-0", "lvm-0"])
 }
 
 fn claim(class: &str, access: &str, mode: &str, size: &str) -> Value {
