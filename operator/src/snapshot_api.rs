@@ -13,10 +13,8 @@ use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::wait::await_condition;
 use kube::runtime::wait::conditions::is_crd_established;
-use kube::{Client, Config, ResourceExt as _};
+use kube::{Client, ResourceExt as _};
 use tokio::time::timeout;
-
-use crate::run;
 
 /// The field manager, by which these CRDs are known again.
 const MANAGER: &str = "cairn-snapshot-controller";
@@ -27,7 +25,7 @@ const ESTABLISHED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Creates or updates the CRDs in `dir`. Then creates those of `classes` that are absent; Helm adopts them at the next upgrade.
 pub(crate) async fn install(dir: &Path, classes: &[String]) -> Result<()> {
-    let client: Client = run::client(&Config::infer().await?, ESTABLISHED_TIME_MAX)?;
+    let client: Client = Client::try_default().await?;
     let (api, params): (Api<Crd>, PatchParams) = (Api::all(client.clone()), PatchParams::apply(MANAGER));
     let crds: Vec<Crd> = read(dir)?;
     refuse_others(&api, &crds).await?;
