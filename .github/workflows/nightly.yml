@@ -18,7 +18,7 @@ jobs:
         arguments:
           - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost kube-directories
           - --strict --long kube-pools kube-scale kube-velero kube-throttled
-          - --strict --long kube-real-node kube-outage
+          - --strict --long kube-real-node kube-real-disks kube-outage
           - --strict --long kube-full
           - --strict --long kube-e2e
           - --strict --long kube-year
