@@ -71,15 +71,7 @@ impl FromStr for Amount {
                 .ok()
                 .filter(|percent| *percent <= 100)
                 .map(Self::Percent),
-            None => {
-                // A StoragePool has Kubernetes' units, such as `Gi`.
-                let end: &str = if text.ends_with('i') { "B" } else { "" };
-                [text, end]
-                    .concat()
-                    .parse()
-                    .ok()
-                    .map(|ByteSize(bytes)| Self::Bytes(bytes))
-            }
+            None => text.parse().ok().map(|ByteSize(bytes)| Self::Bytes(bytes)),
         };
         amount.ok_or_else(|| format!("'{text}' is neither a size such as 50GiB, nor a share from 0% to 100%"))
     }

@@ -30,7 +30,7 @@ impl fmt::Display for Lba {
     }
 }
 
-/// A number of bytes. Parses `4096`, `4KiB`, `8GiB`, `1TiB` (powers of 1024) and `8GB` (powers of 1000).
+/// A number of bytes. Parses `4096`, `4KiB`, `8GiB`, `8Gi`, `1TiB` (powers of 1024) and `8GB` (powers of 1000).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ByteSize(pub u64);
@@ -57,8 +57,10 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let refuse = || ParseSizeError { text: text.to_owned() };
         let trimmed = text.trim();
+        let kubernetes = BINARY_UNITS.map(|(unit, bytes)| (unit.trim_end_matches('B'), bytes));
         let (digits, unit_bytes) = BINARY_UNITS
             .iter()
+            .chain(&kubernetes)
             .chain(&DECIMAL_UNITS)
             .find_map(|(unit, bytes)| trimmed.strip_suffix(unit).map(|rest| (rest, *bytes)))
             .unwrap_or((trimmed.strip_suffix('B').unwrap_or(trimmed), 1));
@@ -123,6 +125,7 @@ mod tests {
             ("4096", 4096),
             ("4KiB", 4096),
             ("8 GiB", 8 << 30),
+            ("8Gi", 8 << 30),
             ("1TB", 1_000_000_000_000),
             ("7B", 7),
         ] {
@@ -132,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_size_that_cannot_be_read_is_named() {
-        for text in ["", "GiB", "-1", "1.5GiB", "9999999999TiB", "4kib"] {
+        for text in ["", "GiB", "-1", "1.5GiB", "9999999999TiB", "4kib", "4i"] {
             let error = text.parse::<ByteSize>().unwrap_err();
             assert_eq!(error.text, text);
         }
