@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Cluster, folder};
 
-/// One line of a pod in the default namespace.
+/// One line of a pod.
 #[derive(Debug)]
 pub(crate) struct Line {
     /// In RFC 3339, by the clock that all nodes share.
@@ -28,16 +28,18 @@ struct Log {
     rest: Vec<u8>,
 }
 
-/// The logs of all nodes, and how far each was read.
+/// The logs of one namespace on all nodes, and how far each was read.
 pub(crate) struct PodLogs {
+    namespace: &'static str,
     roots: Vec<PathBuf>,
     by_inode: BTreeMap<u64, Log>,
 }
 
 impl Cluster {
-    pub(crate) fn pod_logs(&self) -> PodLogs {
+    pub(crate) fn pod_logs(&self, namespace: &'static str) -> PodLogs {
         let nodes = self.plan.nodes.iter().map(|node| self.plan.node_dir(node));
         PodLogs {
+            namespace,
             roots: nodes.map(|dir| dir.join(folder::KEPT).join("var/log/pods")).collect(),
             by_inode: BTreeMap::new(),
         }
@@ -74,9 +76,13 @@ impl PodLogs {
     /// Opens the new files among `NAMESPACE_POD_UID/CONTAINER/RESTARTS.log`.
     fn open(&mut self, pods: &[&str]) {
         for dir in self.roots.iter().flat_map(|root| entries(root)) {
-            let name: Option<&str> = dir
-                .file_name()
-                .and_then(|name| name.to_str()?.strip_prefix("default_")?.split('_').next());
+            let name: Option<&str> = dir.file_name().and_then(|name| {
+                name.to_str()?
+                    .strip_prefix(self.namespace)?
+                    .strip_prefix('_')?
+                    .split('_')
+                    .next()
+            });
             let Some(pod) = name.filter(|name| pods.contains(name)) else {
                 continue;
             };
@@ -131,6 +137,7 @@ mod tests {
             File::create(dir.join("0.log")).unwrap()
         });
         let mut logs: PodLogs = PodLogs {
+            namespace: "default",
             roots: vec![root.path().to_owned()],
             by_inode: BTreeMap::new(),
         };

@@ -26,8 +26,11 @@ pub(crate) fn shell(cluster: &Cluster, line: &str) -> Tool {
 pub(crate) fn install_built(cluster: &Cluster) -> Result<()> {
     // Either was built for the image, unless the test was given one.
     let built = ["debug/cairn", "release/cairn"].map(|path| target_dir().join(path));
-    let program: PathBuf = match built.into_iter().find(|path| path.exists()) {
-        Some(program) => program,
+    let built = built
+        .into_iter()
+        .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
+    let program: PathBuf = match built.max() {
+        Some((_, newest)) => newest,
         None => cargo::build(&["cairn"])?.join("cairn"),
     };
     Ok(std::os::unix::fs::symlink(

@@ -88,7 +88,7 @@ impl Recorders {
         for pod in pods {
             recorders.follow(pod);
         }
-        recorders.listen(cluster.pod_logs());
+        recorders.listen(cluster.pod_logs("default"));
         recorders.await_all()?;
         Ok(recorders)
     }

@@ -12,11 +12,13 @@ use cairn_support::progress::during;
 use serde_json::{Value, json};
 
 use super::claims::claim;
+use super::installation::NAMESPACE;
 use super::recorders::Recorders;
 use super::report::Report;
 use super::typing::{self, apply, await_fields, kubectl, on_node, patiently, typed};
 use super::{directories, faults, installation, plugin, shared_filesystem, upkeep, volumes};
 use crate::cluster::faults::Fault;
+use crate::cluster::pod_logs::PodLogs;
 use crate::cluster::{Cluster, machine};
 use workloads::{MOBILE, PODS};
 
@@ -32,6 +34,8 @@ const UNCLEAN: [&str; 5] = [
     "not responding",
     "Waiting for process",
 ];
+/// What an engine logs for each connection that it hands over.
+const RELAYED: &str = "the relay has a connection";
 /// With effect from the next boot.
 const PREFER_UBLK: &str = "echo blacklist nbd >/etc/modprobe.d/nbd.conf; echo ublk_drv >/etc/modules-load.d/ublk.conf";
 
@@ -57,10 +61,17 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     })?;
     let recorders: Recorders = during("recorders on ext4 and NFS", |_| workloads::start(cluster))?;
     let result: Result<()> = (|| {
-        change(cluster, &recorders, "nbd")?;
-        interrupt(cluster, &recorders, "nbd", PREFER_UBLK)?;
-        change(cluster, &recorders, "ublk")?;
-        interrupt(cluster, &recorders, "ublk", "true")
+        let mut relayed: Vec<usize> = Vec::new();
+        for (kind, last) in [("nbd", PREFER_UBLK), ("ublk", "true")] {
+            relayed.push(change(cluster, &recorders, kind)?);
+            interrupt(cluster, &recorders, kind, last)?;
+        }
+        // Without a relay a pod only waits longer, which need not end a run of an hour early.
+        ensure!(
+            !relayed.contains(&0),
+            "in the upgrades, the relay got {relayed:?} connections"
+        );
+        Ok(())
     })();
     recorders.count(&mut report.counts);
     result
@@ -85,17 +96,36 @@ pub(crate) fn prove_disks(cluster: &Cluster, report: &mut Report) -> Result<()> 
     result
 }
 
-/// What no pod may notice.
-fn change(cluster: &Cluster, recorders: &Recorders, kind: &str) -> Result<()> {
+/// What no pod may notice. Returns how many connections the engine handed to its relay.
+fn change(cluster: &Cluster, recorders: &Recorders, kind: &str) -> Result<usize> {
     step(cluster, kind, "ext4 grows online", || {
         without_restarts(recorders, || recorders.grow(cluster, MOBILE))
     })?;
     step(cluster, kind, "a frozen snapshot", || {
         without_restarts(recorders, || snapshot(cluster, kind))
     })?;
-    step(cluster, kind, "plugins and engines upgraded under writes", || {
-        without_restarts(recorders, || upgrade(cluster, kind))
+    count_relayed(cluster, || {
+        step(cluster, kind, "plugins and engines upgraded under writes", || {
+            without_restarts(recorders, || upgrade(cluster, kind))
+        })
     })
+}
+
+/// How many connections the node's present engine hands to a relay during `work`.
+fn count_relayed(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<usize> {
+    let engine: String = typed(
+        cluster,
+        &format!(
+            "get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine --field-selector spec.nodeName={NODE} -o jsonpath={{.items[0].metadata.name}}"
+        ),
+    )?;
+    let mut logs: PodLogs = cluster.pod_logs(NAMESPACE);
+    ensure!(!logs.read(&[&engine]).is_empty(), "{engine} has no log");
+    work()?;
+    let lines = logs.read(&[&engine]).into_iter();
+    let relayed: usize = lines.filter(|line| line.text.contains(RELAYED)).count();
+    println!("    connections handed to the relay: {relayed}");
+    Ok(relayed)
 }
 
 /// `last` is run on the node before its reboot.
