@@ -12,6 +12,7 @@ pub(crate) fn node(name: &str) -> NodeInfo {
         crowded_volumes: Vec::new(),
         grown_to_bytes: 0,
         filesystem_bytes: 0,
+        removed: false,
         health: None,
         expected_disk_id: String::new(),
         regions: 0,

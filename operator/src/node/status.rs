@@ -32,7 +32,12 @@ pub(super) fn status(
             .filter(|disk| takes_volumes(disk))
             .map(disk)
             .collect();
-        status.disks_ready = count(status.disks.iter().filter(|disk| disk.state.starts_with("ok")));
+        status.disks_ready = count(
+            status
+                .disks
+                .iter()
+                .filter(|disk| !disk.removed && disk.state.starts_with("ok")),
+        );
     } else {
         status.disks_ready = 0;
     }
@@ -129,6 +134,8 @@ fn disk(disk: &Disk) -> DiskStatus {
         used: format!("{}%", disk.used_bytes.saturating_mul(100) / disk.capacity_bytes.max(1)),
         size_bytes: i64::try_from(disk.size_bytes).unwrap_or(i64::MAX),
         filesystem_bytes: i64::try_from(disk.filesystem_bytes).ok().filter(|bytes| *bytes > 0),
+        failing: disk.health.as_ref().is_some_and(|health| !health.symptoms.is_empty()),
+        removed: disk.removed,
     }
 }
 

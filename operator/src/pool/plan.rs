@@ -24,8 +24,10 @@ pub(super) struct Claim {
 /// What there is, seen by one pool.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Plan {
-    /// Disks that the pool has.
+    /// Disks that the pool has, without those that were replaced or removed.
     pub(super) disks: Vec<ClaimedDevice>,
+    /// Those of them that are about to fail.
+    pub(super) failing: Vec<String>,
     /// Devices to claim now.
     pub(super) claims: Vec<Claim>,
     /// Devices that `claim: true` would claim.
@@ -49,16 +51,17 @@ impl Plan {
     pub(super) fn of_disks(pool: &str, nodes: &[StorageNode]) -> Self {
         let mut plan: Self = Self::default();
         for node in nodes {
-            let mine = node
-                .status
-                .iter()
-                .flat_map(|status| &status.disks)
-                .filter(|disk| disk.pool == pool);
-            plan.disks.extend(mine.map(|disk| ClaimedDevice {
-                node: node.metadata.name.clone().unwrap_or_default(),
-                path: disk.path.clone(),
-                state: disk.state.clone(),
-            }));
+            let name: &str = node.metadata.name.as_deref().unwrap_or_default();
+            let disks = node.status.iter().flat_map(|status| &status.disks);
+            for disk in disks.filter(|disk| disk.pool == pool && !disk.removed) {
+                plan.failing
+                    .extend(disk.failing.then(|| format!("{} of {name}", disk.path)));
+                plan.disks.push(ClaimedDevice {
+                    node: name.to_owned(),
+                    path: disk.path.clone(),
+                    state: disk.state.clone(),
+                });
+            }
         }
         plan
     }
@@ -247,6 +250,17 @@ mod tests {
             let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
             assert_eq!((plan.disks.len(), plan.on_system_disks.len()), (1, reported));
         }
+    }
+
+    #[test]
+    fn a_replaced_disk_is_neither_counted_nor_reported_as_failing() {
+        let disks: [(&str, &str); 4] = [("w", "p"), ("x", "p"), ("y", "p"), ("z", "other")];
+        let mut nodes: [StorageNode; 1] = [node("a", &[], &disks)];
+        let disks: &mut [DiskStatus] = &mut nodes[0].status.as_mut().unwrap().disks;
+        disks[1..].iter_mut().for_each(|disk| disk.failing = true);
+        disks[2].removed = true;
+        let plan: Plan = Plan::of_disks("p", &nodes);
+        assert_eq!((plan.disks.len(), plan.failing), (2, vec!["x of a".to_owned()]));
     }
 
     #[test]

@@ -74,6 +74,13 @@ fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding>
 /// Whether all that was wished for is claimed.
 fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     let about = "Claimed";
+    if !plan.failing.is_empty() {
+        let message: String = format!(
+            "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
+            listed(&plan.failing)
+        );
+        return Finding::new(about, State::Bad, "DiskFailing", message);
+    }
     let problems: Vec<&str> = plan
         .blocked
         .iter()
@@ -241,5 +248,7 @@ mod tests {
         assert_eq!(reasons(&plan, promised), ["Overcommitted", "AllClaimed"]);
         plan.blocked = vec!["y".to_owned()];
         assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DeviceRefused"]);
+        plan.failing = vec!["z".to_owned()];
+        assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DiskFailing"]);
     }
 }

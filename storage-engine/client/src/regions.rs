@@ -40,6 +40,7 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
         disk.bin_bytes += region.bin_bytes;
         disk.capacity_bytes += region.capacity_bytes;
         disk.replicas += region.replicas;
+        disk.removed &= region.removed;
         if rank(region) < rank(disk) {
             disk.state.clone_from(&region.state);
             (disk.regions_in_state, disk.crowded_volumes) = (0, Vec::new());

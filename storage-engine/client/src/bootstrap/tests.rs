@@ -10,6 +10,7 @@ fn answer(name: &str, cluster_id: &str) -> Answer {
         crowded_volumes: Vec::new(),
         grown_to_bytes: 0,
         filesystem_bytes: 0,
+        removed: false,
         health: None,
         expected_disk_id: String::new(),
         regions: 0,

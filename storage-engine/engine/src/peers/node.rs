@@ -130,6 +130,10 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
         health: view.health.clone(),
         grown_to_bytes: view.grown_to_bytes.unwrap_or(0),
         filesystem_bytes: view.filesystem_bytes.unwrap_or(0),
+        removed: view
+            .id()
+            .or(view.expected)
+            .is_some_and(|disk| engine.meta.view().is_out_for_good(disk)),
         expected_disk_id: view.expected.map(|disk| disk.to_string()).unwrap_or_default(),
         pool: view.config.pool.clone(),
     }

@@ -92,6 +92,11 @@ async fn a_disk_of_the_meta_leader_is_replaced_by_another_of_the_same_engine() {
     let all = vec![GroupId::META, GroupId(volume.volume_id)];
     until("the old disk is empty", async || bench.holds(&bench.disk(0)).is_empty()).await;
     assert_eq!(bench.holds(&bench.second(0)), all);
+    until("only the old disk is reported as removed", async || {
+        let disks: Vec<api::Disk> = bench.node(0).await.disks;
+        disks.len() == 2 && disks.iter().all(|disk| disk.removed == (disk.disk_id == old))
+    })
+    .await;
     let found = bench.volume(1, "v").await.unwrap();
     assert_eq!(found.health, "healthy", "{found:?}");
     assert!(found.replicas.iter().any(|replica| replica.disk_id == new));

@@ -44,7 +44,11 @@ pub(crate) fn prove(cluster: &Cluster, report: &mut Report) -> Result<()> {
         during("engine settings that cannot work", |_| refuse_settings(cluster))?;
         during("an upgrade with new engine settings", |_| upgrade(cluster))?;
         during("the whole cluster loses power", |_| power_cycle(cluster, &recorders))?;
-        during("all records are read", |_| recorders.read_again(cluster))
+        during("all records are read", |_| recorders.read_again(cluster))?;
+        during("the pool reports a deleted file", |_| {
+            on_node(cluster, "node1", "rm /var/lib/cairn-pools/default/cairn.disk")?;
+            await_fields(cluster, POOL, CLAIMED, "DiskFailing")
+        })
     })();
     recorders.count(&mut report.counts);
     result
