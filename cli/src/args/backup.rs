@@ -116,9 +116,9 @@ pub enum BackupCommand {
         /// never finish
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_period)]
         give_up_after: Duration,
-        /// Delete the backup that a volume has slept in once no cluster has needed it for this long
-        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
-        keep_woken: Duration,
+        /// Backups of woken volumes
+        #[command(flatten)]
+        woken: WokenArgs,
         /// Treat every backup that the store does not show as deleted, and free its data; check `cairn backup list`
         /// first
         #[arg(long)]
@@ -127,7 +127,16 @@ pub enum BackupCommand {
     /// Keep running: fill restored and waking volumes, and put unused ones to sleep
     #[command(after_help = "Examples:
   cairn backup serve")]
-    Serve,
+    Serve(WokenArgs),
+}
+
+/// What becomes of the backups of finished sleeps.
+#[derive(Args, Debug, Clone, Copy)]
+pub struct WokenArgs {
+    /// Delete the backup that a volume has slept in once no cluster has claimed it for this long. If this cluster was
+    /// duplicated or may be rolled back, that can destroy a sleeping volume's only copy [default: keep it]
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub keep_woken: Option<Duration>,
 }
 
 /// Narrows down backups of several volumes that have the same name.

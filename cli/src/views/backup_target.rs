@@ -81,6 +81,8 @@ impl View for TargetListView {
 pub struct CollectedView {
     /// Backups.
     pub deleted: Vec<String>,
+    /// Backups of finished sleeps that stay only because a duplicate of the cluster may need them.
+    pub woken_backups: u64,
     /// Space.
     #[serde(flatten)]
     pub collected: Collected,
@@ -117,6 +119,12 @@ impl View for CollectedView {
             format!(
                 "{} stay for backups that the store does not show: it has lost or hides them, or an earlier release has deleted them.\nIf `cairn backup list` shows all that you need, `cairn backup collect TARGET --forget-missing` frees the space.",
                 ByteSize(*unaccounted_bytes)
+            )
+        }));
+        lines.extend((self.woken_backups > 0).then(|| {
+            format!(
+                "Backups of woken volumes that stay, since a duplicate of this cluster may need them: {}.\nIf it was never duplicated and will not be rolled back, `cairn backup collect TARGET --keep-woken 0` deletes them.",
+                self.woken_backups
             )
         }));
         lines.extend(unfinished.iter().map(|backup| format!("Unfinished: {backup}")));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use cairn_api::units::ByteSize;
-use cairn_backup::{Collected, Error, IDLE_MAX, KEEP_WOKEN, Listed, RecoveryKey, Repository, SCRUB_DAYS, Target};
+use cairn_backup::{Collected, Error, IDLE_MAX, Listed, RecoveryKey, Repository, SCRUB_DAYS, Target};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
@@ -36,8 +36,14 @@ pub(super) struct Open {
     is_recoverable: bool,
 }
 
-/// What jobs have collected, by their owners, until it is in a status.
-type Reports = Arc<Mutex<BTreeMap<String, Collected>>>;
+/// What a job's garbage collection has found.
+struct Report {
+    collected: Collected,
+    woken_backups: u64,
+}
+
+/// By the jobs' owners, until they are in a status.
+type Reports = Arc<Mutex<BTreeMap<String, Report>>>;
 
 #[derive(Default)]
 pub(super) struct Targets(BTreeMap<String, Open>, Reports);
@@ -173,7 +179,12 @@ fn maintain(
     );
     let shares: u8 = wished.spec.scrub_days.unwrap_or(SCRUB_DAYS);
     let share: Option<u8> = status.next_share.checked_rem(shares);
-    if let Some(collected) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner) {
+    if let Some(Report {
+        collected,
+        woken_backups,
+    }) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner)
+    {
+        status.woken_backups = woken_backups.cast_signed();
         status.missing_backups = (collected.missing.len() as u64).cast_signed();
         status.unaccounted_bytes = collected.unaccounted_bytes.cast_signed();
     }
@@ -190,26 +201,32 @@ fn maintain(
     }
     let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
     let (pod, name): (Pod, String) = (pod.clone(), wished.name_any());
+    let keep_woken: Option<Duration> = wished.spec.keep_woken_days.map(|days| DAY * u32::from(days));
     let work = move |runtime: &tokio::runtime::Handle| {
         let repository: Repository = target.open(runtime, PATIENCE)?;
-        if let Err(error) = runtime
+        let maintained: Result<u64> = runtime
             .block_on(pod.cluster())
-            .and_then(|cluster| Ok(cluster.maintain(&name, &repository, KEEP_WOKEN)?))
-        {
-            if matches!(error.downcast_ref(), Some(Error::Conflict(_))) {
-                return Err(error);
+            .and_then(|cluster| Ok(cluster.maintain(&name, &repository, keep_woken)?));
+        let woken_backups: u64 = match maintained {
+            Ok(kept) => kept,
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Conflict(_))) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "the space of backups was not measured, or those of woken volumes stay");
+                0
             }
-            tracing::warn!(%error, "the space of backups was not measured, or those of woken volumes stay");
-        }
+        };
         let collected = cairn_backup::collect(&repository, IDLE_MAX, false);
         let damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");
         match collected {
             Ok(collected) => {
-                reports
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert(reporter, collected);
+                reports.lock().unwrap_or_else(PoisonError::into_inner).insert(
+                    reporter,
+                    Report {
+                        collected,
+                        woken_backups,
+                    },
+                );
                 Ok(())
             }
             // A store that is only fit for restores.

@@ -53,6 +53,11 @@ pub(crate) struct BackupTargetSpec {
     /// disables scrubbing. Storage providers may charge for the reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scrub_days: Option<u8>,
+    /// Deletes the backup that a volume has slept in once no cluster has claimed it for so many days. By default it is
+    /// kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's only copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 3660))]
+    pub(crate) keep_woken_days: Option<u16>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +85,9 @@ pub(crate) struct BackupTargetStatus {
     /// The bytes that the last garbage collection kept because such backups may need them.
     #[serde(default)]
     pub(crate) unaccounted_bytes: i64,
+    /// The number of backups of woken volumes that the last garbage collection kept. See spec.keepWokenDays.
+    #[serde(default)]
+    pub(crate) woken_backups: i64,
     /// Ready: the target is reachable, the Secret's recovery key opens it, and none of its backups is known to be
     /// corrupt. Accounted: no data is kept for missing backups.
     #[serde(default)]

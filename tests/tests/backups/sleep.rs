@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
@@ -313,6 +313,35 @@ fn backups_before_and_after_sleeps_are_of_one_volume() -> Result<()> {
         typed(trial.cluster, "backup collect s3")?;
         let kept: Vec<String> = listed(trial.cluster, "s3")?;
         ensure!(kept.len() == 4, "those of the sleeps have no grace period: {kept:?}");
+        Ok(())
+    })
+}
+
+/// A duplicate of the cluster may be offline for any time, and still have the volume asleep.
+#[test]
+fn only_a_person_starts_a_timer_on_the_backup_of_a_sleep() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        let cluster: &Cluster = trial.cluster;
+        add_vault(cluster)?;
+        trial.insist("volume sleep v --to vault").and_then(|()| trial.check())?;
+        let weekly: &str = "backup collect vault --keep-woken 7d";
+        let sightings = || files(&cluster.dir().join("vault/sightings"));
+        wait::until("the timer runs", PATIENCE, || {
+            typed(cluster, weekly)?;
+            ensure!(sightings().len() >= 2, "it does not");
+            Ok(())
+        })?;
+        for (years, path) in (1..).zip(sightings()) {
+            fs::File::open(path)?.set_modified(SystemTime::now() - Duration::from_secs(years * 365 * 86_400))?;
+        }
+        for (words, left) in [("backup collect vault", 1), (weekly, 0)] {
+            let said: serde_json::Value = typed(cluster, words)?;
+            let kept: Vec<String> = listed(cluster, "vault")?;
+            ensure!(
+                kept.len() == left && said["woken_backups"] == left,
+                "`{words}` left {kept:?}: {said}"
+            );
+        }
         Ok(())
     })
 }

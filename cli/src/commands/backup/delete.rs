@@ -67,38 +67,42 @@ pub(super) fn delete(
     job.output.show(&view)
 }
 
-/// What precedes a collection. It fails only if there must be none.
+/// What precedes a collection. It fails only if there must be none. Returns how many backups of finished sleeps are known to stay.
 pub(super) fn maintain(
     cluster: &Cluster,
     target: &str,
     repository: &Repository,
-    keep_woken: Duration,
-) -> Result<(), CliError> {
+    keep_woken: Option<Duration>,
+) -> Result<u64, CliError> {
     match cluster.maintain(target, repository, keep_woken) {
-        Err(error @ cairn_backup::Error::Conflict(_)) => return Err(told(error)),
-        Err(error) => remark(&format!("warning: {error}")),
-        Ok(()) => {}
+        Err(error @ cairn_backup::Error::Conflict(_)) => Err(told(error)),
+        Err(error) => {
+            remark(&format!("warning: {error}"));
+            Ok(0)
+        }
+        Ok(kept) => Ok(kept),
     }
-    Ok(())
 }
 
 pub(super) fn collect(
     job: &Job<'_>,
     target: &str,
     idle_max: Duration,
-    keep_woken: Duration,
+    keep_woken: Option<Duration>,
     forgets_missing: bool,
 ) -> Result<(), CliError> {
     let waiting = Waiting::start();
     waiting.say("looking for unreferenced data");
     let repository: Repository = job.open(target)?;
-    if let Ok(cluster) = job.cluster() {
-        maintain(&cluster, target, &repository, keep_woken)?;
-    }
+    let woken_backups: u64 = match job.cluster() {
+        Ok(cluster) => maintain(&cluster, target, &repository, keep_woken)?,
+        Err(_) => 0,
+    };
     let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(told)?;
     drop(waiting);
     job.output.show(&CollectedView {
         deleted: Vec::new(),
+        woken_backups,
         collected,
     })
 }

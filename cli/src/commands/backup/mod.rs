@@ -55,7 +55,7 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Target(TargetCommand::Remove { name, keep_snapshots }) => {
             targets::remove(job, name, *keep_snapshots)
         }
-        BackupCommand::Serve => sleep::serve(job),
+        BackupCommand::Serve(woken) => sleep::serve(job, woken.keep_woken),
         BackupCommand::Create(args) => create::create(job, args),
         BackupCommand::List { path, choice } => inspect::list(job, path.as_ref(), &choice.filter()),
         BackupCommand::Show { path, choice } => inspect::show(job, path, &choice.filter()),
@@ -75,9 +75,9 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Collect {
             target,
             give_up_after,
-            keep_woken,
+            woken,
             forget_missing,
-        } => delete::collect(job, target, *give_up_after, *keep_woken, *forget_missing),
+        } => delete::collect(job, target, *give_up_after, woken.keep_woken, *forget_missing),
         BackupCommand::Restore(args) => match args.path.as_ref().zip(args.new.as_ref()) {
             Some((path, new)) => restore::restore(job, path, new, args),
             None => claims::restore(job, args),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::{SleepOrder, Volume};
 use cairn_backup::restore::{attend, is_whole};
-use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, KEEP_WOKEN, Repository, SCRUB_DAYS, now_unix_s};
+use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Repository, SCRUB_DAYS, now_unix_s};
 
 use super::job::{Job, told};
 use crate::context::Context;
@@ -109,15 +109,20 @@ pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliErr
 }
 
 /// Collects garbage, and scrubs the day's share of the repository.
-fn maintain(cluster: &Cluster, target: &str, repository: &Repository) -> Result<(), CliError> {
-    super::delete::maintain(cluster, target, repository, KEEP_WOKEN)?;
+fn maintain(
+    cluster: &Cluster,
+    target: &str,
+    repository: &Repository,
+    keep_woken: Option<Duration>,
+) -> Result<(), CliError> {
+    super::delete::maintain(cluster, target, repository, keep_woken)?;
     let collected: Result<Collected, Error> = cairn_backup::collect(repository, IDLE_MAX, false);
     let share: u8 = u8::try_from(now_unix_s() / MAINTENANCE_PAUSE.as_secs() % u64::from(SCRUB_DAYS)).unwrap_or(0);
     let damage: Vec<Error> = repository.scrub(share, SCRUB_DAYS).map_err(told)?;
     damage.into_iter().next().map_or(collected.map(drop), Err).map_err(told)
 }
 
-pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
+pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
     let _restorer = attend(
         Context::new(job.global)?.engines,
@@ -153,7 +158,7 @@ pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
         }
         for target in job.targets.own.names() {
             once_in(MAINTENANCE_PAUSE, format!("maintenance of {target}"), &|| {
-                maintain(&cluster, &target, &job.open(&target)?)
+                maintain(&cluster, &target, &job.open(&target)?, keep_woken)
             });
         }
         std::thread::sleep(PAUSE);

@@ -37,6 +37,5 @@ pub use latest::LastBackup;
 pub use path::BackupPath;
 pub use repair::Repaired;
 pub use restore::SECTOR_SIZE_LABEL;
-pub use sleep::KEEP_WOKEN;
 pub use target::{IDLE_MAX, Location, SCRUB_DAYS, Target, Targets, collect};
 pub use times::{name_at, parse_instant, time_text};

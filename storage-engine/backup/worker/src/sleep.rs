@@ -18,8 +18,6 @@ use crate::target::{IDLE_MAX, look};
 
 const NAMES_MAX: usize = 1000;
 const UNKNOWN_AGE_S_MAX: u64 = 3600;
-/// The backup of a sleep is deleted when no cluster has needed it for so long.
-pub const KEEP_WOKEN: Duration = Duration::from_secs(7 * 86_400);
 
 /// So that a restore of its namespace includes it.
 fn claim_objects(volume: &api::Volume) -> Option<String> {
@@ -215,18 +213,22 @@ impl Cluster {
         Ok(ids)
     }
 
-    /// Deletes the backups of sleeps that have failed, or have been over for so long, and the snapshots of those that were killed.
-    fn delete_after_sleep(&self, repository: &Repository, keep: Duration) -> Result<()> {
+    /// Deletes the backups of sleeps that this cluster needs no more, and the snapshots of those that were killed. A duplicate of the
+    /// cluster may need any backup that was held, so such a one goes only after `keep`. Returns how many stay for that reason.
+    fn delete_after_sleep(&self, repository: &Repository, keep: Option<Duration>) -> Result<u64> {
         for id in self.unneeded(repository.all_unfinished()?, false)? {
             self.forget(repository, &id.volume, &id.name)?;
         }
+        let mut kept: u64 = 0;
         for id in self.unneeded(Vec::from_iter(repository.backups(None)?), false)? {
             self.forget(repository, &id.volume, &id.name)?;
-            if repository.has_stayed_unneeded(&id, look(keep)?)? {
+            if repository.has_stayed_unneeded(&id, look(keep.unwrap_or(Duration::MAX))?)? {
                 delete_unless_locked(repository, &id)?;
+            } else {
+                kept += 1;
             }
         }
-        Ok(())
+        Ok(kept)
     }
 
     /// Claims the backups that volumes sleep in, and checks that they can be restored.
@@ -276,11 +278,16 @@ impl Cluster {
     }
 
     /// The cluster's part in a repository's maintenance. After [`Error::Conflict`], its garbage must not be collected.
-    pub fn maintain(&self, target: &str, repository: &Repository, keep_woken: Duration) -> Result<()> {
+    ///
+    /// Only a person may set `keep_woken`: no cluster can know that it has no duplicate. Returns how many backups of finished sleeps
+    /// stay.
+    pub fn maintain(&self, target: &str, repository: &Repository, keep_woken: Option<Duration>) -> Result<u64> {
         self.check_sleepers(target, repository)?;
-        self.delete_after_sleep(repository, keep_woken)
-            .and(self.release_finished(repository))
-            .and(self.measure_space(repository, None))
+        let kept: Result<u64> = self.delete_after_sleep(repository, keep_woken);
+        let rest: Result<()> = self
+            .release_finished(repository)
+            .and(self.measure_space(repository, None));
+        kept.and_then(|kept| rest.map(|()| kept))
             .map_err(|error| Error::Failed(error.to_string()))
     }
 }
