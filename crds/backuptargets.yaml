@@ -51,6 +51,12 @@ spec:
                     - null
                   nullable: true
                   type: string
+                keepWokenDays:
+                  description: Deletes the backup that a volume has slept in once no cluster has claimed it for so many days. By default it is kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's only copy.
+                  maximum: 3660.0
+                  minimum: 1.0
+                  nullable: true
+                  type: integer
                 region:
                   description: An S3 bucket's region. The default is us-east-1.
                   nullable: true
@@ -128,6 +134,11 @@ spec:
                 unaccountedBytes:
                   default: 0
                   description: The bytes that the last garbage collection kept because such backups may need them.
+                  format: int64
+                  type: integer
+                wokenBackups:
+                  default: 0
+                  description: The number of backups of woken volumes that the last garbage collection kept. See spec.keepWokenDays.
                   format: int64
                   type: integer
               type: object

@@ -169,6 +169,9 @@ spec:
                       capacity:
                         description: Usable capacity.
                         type: string
+                      failing:
+                        description: Whether it still serves, but is about to fail. `cairn disk list` says why.
+                        type: boolean
                       filesystemBytes:
                         description: "Of a file: the size of its filesystem in bytes."
                         format: int64
@@ -184,6 +187,9 @@ spec:
                         default: ""
                         description: The pool that it belongs to.
                         type: string
+                      removed:
+                        description: Whether it was replaced or removed, so that the cluster never uses it again.
+                        type: boolean
                       sizeBytes:
                         default: 0
                         description: Its size in bytes.
