@@ -53,6 +53,8 @@ enum Command {
     Herd(Forwarded),
     /// Put clusters of real processes through faults for a while, under a load that is checked.
     Faults(faults::Options),
+    /// Run random sequences of commands on two real clusters, and check them against a model.
+    Lifecycle(Forwarded),
     /// Run whole clusters in simulation, from seeds, with every fault there is.
     Sim(sim::Options),
     /// Run a real Kubernetes cluster on this machine.
@@ -88,6 +90,7 @@ fn main() -> ExitCode {
         Command::Faults(options) => faults::run(&options),
         Command::Sim(options) => sim::run(&options),
         Command::Bench(_) | Command::Cost(_) | Command::Herd(_) => tools::forward(tools::BENCH),
+        Command::Lifecycle(_) => tools::forward(tools::LIFECYCLE),
         Command::Kube(_) => tools::forward(tools::KUBE),
         Command::Image(_) | Command::Package(_) | Command::Release(_) => tools::forward(tools::RELEASE),
         Command::References => test::references(),

@@ -11,6 +11,8 @@ use clap::Args;
 
 /// `tests/kubernetes`.
 pub(crate) const KUBE: &str = "xtask-kube";
+/// `tests/lifecycle`.
+pub(crate) const LIFECYCLE: &str = "xtask-lifecycle";
 /// `benches/system`.
 pub(crate) const BENCH: &str = "xtask-bench";
 /// `xtask/release`.

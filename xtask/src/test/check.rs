@@ -46,6 +46,8 @@ pub(super) enum Part {
     Snapshots,
     /// Backups in a real S3 server, while everything is killed
     Backups,
+    /// Random sequences of commands on two clusters, against a model of volumes
+    Lifecycle,
     /// The dashboard in a browser, and alerts in Prometheus
     Watch,
     /// Volumes as pods get them, while engines and the CSI driver end and come back

@@ -11,7 +11,7 @@ use super::check::{ALL_PROGRAMS, Check, ENGINES, Part, WITH_DRIVER, check, deter
 use super::commands;
 use super::needs::Need;
 use crate::sim;
-use crate::tools::{BENCH, KUBE, PROTO, RELEASE, TIDY};
+use crate::tools::{BENCH, KUBE, LIFECYCLE, PROTO, RELEASE, TIDY};
 
 /// Seeds 1 to 320 decide a landing: the first 40 in the first stage. There is no time limit, so that every machine comes to the same
 /// verdict. Fresh seeds are for `cargo xtask sim`.
@@ -20,6 +20,22 @@ const OTHER_SEEDS: &[&str] = &["--start", "41", "--seeds", "280", "--also", SEED
 /// Later ones that failed once.
 const SEEDS_KEPT: &str =
     "456,853,50215,3004089,7000054,8000967,9000463,11000427,47100196,47100390,272000108,273000669,274001588";
+
+/// A sleeping volume, a waking one and one that has woken, each followed by a random sequence.
+const LIFECYCLE_SEEDS: &[&str] = &[
+    "lifecycle",
+    "--examples",
+    "--allow-known",
+    "--steady",
+    "--start",
+    "3",
+    "--seeds",
+    "3",
+    "--jobs",
+    "1",
+    "--shrink",
+    "0",
+];
 
 /// Tests that are marked `#[ignore]` because a landing cannot run them. Each says there what does.
 pub(super) const IGNORED: [&str; 10] = [
@@ -78,6 +94,8 @@ pub(super) const CHECKS: &[Check] = &[
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER).reads(&[]),
+    check(Rest, Part::Lifecycle, "the model of volumes", Program(LIFECYCLE, LIFECYCLE_SEEDS))
+        .needs(&[Need::Clients]).starts(ENGINES).reads(&[]),
     suite(Rest, Part::Csi, "volumes of pods", "csi", 35)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Manual, "commands of the manual", "manual", 8),

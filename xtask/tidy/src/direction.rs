@@ -24,7 +24,11 @@ const LAYERS: [&[&str]; 13] = [
     &["cairn-tests"],
     &["cairn-support"],
     &["cairn-features", "cairn-proto", "cairn-release", "cairn-tidy"],
-    &["cairn-kubernetes-tests", "cairn-system-benches"],
+    &[
+        "cairn-kubernetes-tests",
+        "cairn-lifecycle-tests",
+        "cairn-system-benches",
+    ],
     &["xtask"],
 ];
 

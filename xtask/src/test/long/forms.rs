@@ -9,7 +9,7 @@ use crate::test::check::{ALL_PROGRAMS, Check, Part, WITH_DRIVER, Work, check};
 use crate::test::needs::Need::{
     Clients, Ganesha, KeyServices, Kubernetes, ObjectStores, PreviousRelease, Prometheus, S3, VirtualMachines,
 };
-use crate::tools::KUBE;
+use crate::tools::{KUBE, LIFECYCLE};
 
 const fn form(part: Part, name: &'static str, work: Work) -> Check {
     check(Long, part, name, work).load(Load::Machine)
@@ -61,6 +61,8 @@ pub(in crate::test) const FORMS: &[Check] = &[
     tests(Part::Backups, "copy-failovers", "backups", &["failovers::"]).needs(&[Clients, S3]).environment(&[("CAIRN_EVERY_STEP", "1")]),
     tests(Part::Csi, "freezes", "csi", &["freeze::frozen_snapshots"]).needs(&[Clients]).environment(&[("CAIRN_FREEZES", "200")]),
     form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
+    form(Part::Lifecycle, "lifecycle", Program(LIFECYCLE, &["lifecycle", "--seeds", "200", "--allow-known"]))
+        .fresh_seed("--start").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Sim, "sim", Simulator(&["--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-control-plane", Simulator(&["--control-plane", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-aged", Simulator(&["--aged", "--minutes", "60"])).fresh_seed("--start"),

@@ -1,0 +1,237 @@
+//! What the commands of a copy do and promise. There is at most one copy, `vault/shop`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::effects::require;
+use super::{Cluster, Content, Data, Holder, Model, Origin, Role, Volume};
+use crate::image::Writes;
+use crate::step::Operation::*;
+use crate::step::{Name, Site, Step};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Replication {
+    primary: Site,
+    is_demoted: bool,
+    pub(super) members: BTreeSet<Name>,
+    /// The newest round in the bucket; empty before the first.
+    round: BTreeMap<Name, Data>,
+    /// For each site, whether it has sent or applied that round.
+    has_round: [bool; 2],
+    /// Whether the present standby has applied a round.
+    has_standby: bool,
+    /// Whether nobody has deleted, released or exchanged a member. Only then are its commands promised to succeed.
+    is_regular: bool,
+    /// Whether a forced promotion has to wait an hour for the primary's lease.
+    has_lease: bool,
+}
+
+impl Volume {
+    /// Initiators log in again by themselves, with caches of content that may be replaced: a fence ends the export.
+    fn fence(&mut self) {
+        (self.holder, self.is_exported) = (Holder::Fence, false);
+    }
+
+    fn unfence(&mut self, role: Role) {
+        self.role = role;
+        self.was_copied = true;
+        if self.holder == Holder::Fence {
+            self.holder = Holder::Nobody;
+        }
+    }
+}
+
+impl Model {
+    pub(super) fn apply_to_copy(&mut self, step: &Step, choice: usize) -> Option<()> {
+        if choice == 1 || step.operation == Round {
+            self.fence_former_primary(step);
+        }
+        let site: Site = step.site;
+        if step.operation == Release {
+            let cluster: &mut Cluster = self.at_mut(site);
+            let copied = cluster.volumes.values_mut().filter(|volume| volume.role != Role::None);
+            copied.for_each(|volume| volume.unfence(Role::None));
+            return Some(());
+        }
+        let Some(mut copy) = self.copy.take() else {
+            return match step.operation {
+                CopyCreate => self.create_copy(step),
+                Round | CopyDelete => Some(()),
+                _ => None,
+            };
+        };
+        let is_own: bool = copy.primary == site;
+        let is_primary: bool = is_own && !copy.is_demoted;
+        match step.operation {
+            CopyCreate | CopySet if is_primary => {
+                let members: BTreeSet<Name> = step.members().into_iter().collect();
+                require(step.operation == CopySet || members == copy.members)?;
+                self.dismiss(site, &(&copy.members - &members), true);
+                copy.is_regular &= members == copy.members;
+                copy.members = members;
+                self.enrol(&copy)?;
+            }
+            Round if is_primary => self.send(&mut copy)?,
+            // A former primary keeps its own content until there is a newer round.
+            Round if !is_own && copy.has_round[site as usize] && choice == 0 => {}
+            Round if !is_own => self.follow(&mut copy, site)?,
+            Demote if is_primary => self.demote(&mut copy)?,
+            Round | Demote if is_own => {}
+            Promote | ForcePromote if is_primary => {}
+            Promote | ForcePromote => {
+                require(!copy.round.is_empty() && (copy.is_demoted || step.operation == ForcePromote))?;
+                self.follow(&mut copy, site)?;
+                copy.members = copy.applied().into_keys().collect();
+                (copy.primary, copy.is_demoted, copy.has_standby) = (site, false, is_own);
+                self.enrol(&copy)?;
+            }
+            CopyDelete if is_own => {
+                self.dismiss(site, &copy.members, is_primary || choice == 0);
+                return Some(());
+            }
+            _ => return None,
+        }
+        self.copy = Some(copy);
+        Some(())
+    }
+
+    fn create_copy(&mut self, step: &Step) -> Option<()> {
+        let mut all = self.clusters.iter().flat_map(|cluster| cluster.volumes.values());
+        let copy: Replication = Replication {
+            primary: step.site,
+            is_demoted: false,
+            members: step.members().into_iter().collect(),
+            round: BTreeMap::new(),
+            has_round: [false; 2],
+            has_standby: false,
+            is_regular: all.all(|volume| !volume.was_copied),
+            has_lease: step.side() == 0,
+        };
+        self.enrol(&copy)?;
+        self.copy = Some(copy);
+        Some(())
+    }
+
+    /// A member whose data is not all there would block the rounds of the others.
+    fn enrol(&mut self, copy: &Replication) -> Option<()> {
+        copy.members.iter().try_for_each(|name| {
+            let volume: &mut Volume = self.at_mut(copy.primary).volumes.get_mut(name)?;
+            volume.unfence(Role::Primary);
+            require(volume.content == Content::Whole)
+        })
+    }
+
+    fn dismiss(&mut self, site: Site, names: &BTreeSet<Name>, releases: bool) {
+        let volumes = self.at_mut(site).volumes.iter_mut();
+        for (_, volume) in
+            volumes.filter(|(name, volume)| releases && volume.role == Role::Primary && names.contains(*name))
+        {
+            volume.unfence(Role::None);
+        }
+    }
+
+    fn send(&mut self, copy: &mut Replication) -> Option<()> {
+        let cluster: &Cluster = self.at(copy.primary);
+        let data = |name: &Name| Some((*name, cluster.volumes.get(name)?.data.clone()));
+        copy.round = copy.members.iter().map(data).collect::<Option<_>>()?;
+        copy.has_round = Site::ALL.map(|site| site == copy.primary);
+        self.sent
+            .extend(copy.round.values().map(|data| data.image.written.clone()));
+        self.enrol(copy)
+    }
+
+    fn demote(&mut self, copy: &mut Replication) -> Option<()> {
+        self.send(copy)?;
+        copy.is_demoted = true;
+        copy.members.iter().try_for_each(|name| {
+            let volume: &mut Volume = self.at_mut(copy.primary).volumes.get_mut(name)?;
+            require(volume.is_free())?;
+            volume.fence();
+            Some(())
+        })
+    }
+
+    /// Brings the site's volumes to the newest round.
+    fn follow(&mut self, copy: &mut Replication, site: Site) -> Option<()> {
+        copy.has_round[site as usize] = true;
+        for (name, data) in copy.applied() {
+            let volumes: &mut BTreeMap<Name, Volume> = &mut self.clusters[site as usize].volumes;
+            let volume: &mut Volume = volumes.entry(name).or_insert_with(|| Volume {
+                role: Role::Standby,
+                ..Volume::new(data.clone(), 1, Origin::Copied)
+            });
+            let own: &Writes = &volume.data.image.written;
+            match volume.role {
+                // Somebody else's volume of that name may be taken only if that destroys nothing.
+                Role::None => require(own.is_empty())?,
+                Role::Primary if !own.is_empty() && !self.sent.contains(own) => {
+                    volume.diverged.insert(own.clone());
+                }
+                Role::Primary | Role::Standby => {}
+            }
+            require(volume.data.is_encrypted || !data.is_encrypted)?;
+            copy.is_regular &= volume.role != Role::None;
+            volume.data.image.overwrite(&data.image);
+            volume.data.settings = data.settings;
+            (volume.role, volume.was_copied, copy.has_standby) = (Role::Standby, true, true);
+            volume.fence();
+        }
+        Some(())
+    }
+
+    /// A cluster learns from the bucket that the other one was promoted.
+    pub(super) fn fence_former_primary(&mut self, step: &Step) {
+        let reads_role: bool = step.operation.is_of_copy() || matches!(step.operation, CopyCreate | CopySet);
+        if reads_role && self.copy.as_ref().is_some_and(|copy| copy.primary != step.site) {
+            let volumes = self.at_mut(step.site).volumes.values_mut();
+            volumes
+                .filter(|volume| volume.role == Role::Primary)
+                .for_each(Volume::fence);
+        }
+    }
+
+    pub(super) fn note_irregularities(&mut self, step: &Step) {
+        if let Some(copy) = &mut self.copy {
+            let is_removal: bool = matches!(step.operation, Delete | DeleteForce | DeleteNow | Salvage);
+            let is_return: bool = matches!(step.operation, Undelete | UndeleteAs);
+            let is_member: bool = copy.members.contains(step.volume) || copy.members.contains(step.other);
+            copy.is_regular &= step.operation != Release && !(is_member && (is_removal || is_return));
+        }
+    }
+
+    /// Whether the step would only wait for the primary's lease.
+    pub(crate) fn waits_for_lease(&self, step: &Step) -> bool {
+        let waits = |copy: &Replication| copy.has_lease && !copy.is_demoted && copy.primary != step.site;
+        step.operation == ForcePromote && self.copy.as_ref().is_some_and(waits)
+    }
+
+    /// No quota or other limit of a user may refuse these.
+    pub(super) fn promises_of_copy(&self, step: &Step) -> bool {
+        let Some(copy) = self.copy.as_ref().filter(|copy| copy.is_regular) else {
+            return false;
+        };
+        let members = |site: Site| {
+            copy.members
+                .iter()
+                .filter_map(move |name| self.at(site).volumes.get(name))
+        };
+        let has_stranger: bool = members(copy.primary.other()).any(|volume| volume.role == Role::None);
+        let is_own: bool = copy.primary == step.site;
+        match step.operation {
+            Round => is_own || !has_stranger,
+            Demote => is_own && (copy.is_demoted || (copy.has_standby && members(step.site).all(Volume::is_free))),
+            Promote => is_own || (copy.is_demoted && !has_stranger),
+            ForcePromote => !copy.round.is_empty() && !has_stranger,
+            CopyDelete => is_own && !copy.is_demoted,
+            _ => false,
+        }
+    }
+}
+
+impl Replication {
+    /// The round's volumes that are still members, or all if none is.
+    fn applied(&self) -> BTreeMap<Name, Data> {
+        let mut still: BTreeMap<Name, Data> = self.round.clone();
+        still.retain(|name, _| self.members.contains(name));
+        if still.is_empty() { self.round.clone() } else { still }
+    }
+}

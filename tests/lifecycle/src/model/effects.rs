@@ -1,0 +1,247 @@
+//! What a step that has succeeded has done to volumes, snapshots and backups. `None` means that it must not succeed.
+
+use super::{Cluster, Content, Data, Holder, Model, Origin, Volume};
+use crate::image::{self, Image, LARGE, SMALL};
+use crate::setting::{Setting, Settings};
+use crate::step::Operation::{self, *};
+use crate::step::{Name, Site, Step};
+
+pub(super) fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}
+
+/// The replica count and the encryption that a step creates a volume with.
+pub(super) fn wanted(operation: Operation) -> (usize, bool) {
+    (
+        if operation == CreateReplicated { 3 } else { 1 },
+        operation == CreateEncrypted,
+    )
+}
+
+impl Model {
+    /// `choice` selects among the results that are allowed.
+    pub(super) fn apply(&mut self, step: &Step, choice: usize) -> Option<()> {
+        if choice == 1 {
+            self.wake_for_client(step);
+            self.take_over(step);
+        }
+        let backup: (Name, u32) = (step.volume, step.number);
+        let cluster: &mut Cluster = &mut self.clusters[step.site as usize];
+        match step.operation {
+            Create | CreateReplicated | CreateEncrypted => cluster.create(step)?,
+            Clone | CloneSnapshot => cluster.clone_volume(step)?,
+            Delete | DeleteForce | DeleteNow => cluster.delete(step, choice)?,
+            Undelete | UndeleteAs => cluster.undelete(step, choice)?,
+            Restore | RestoreNoWait => cluster.restore(step, self.backups.get(&backup))?,
+            EmptyBin => {
+                cluster.bin.clear();
+                let volumes = cluster.volumes.values_mut();
+                volumes.for_each(|volume| volume.binned_snapshots.clear());
+            }
+            SetQuota | DeleteQuota => cluster.has_quota = step.operation == SetQuota,
+            BackUp => {
+                let data: Data = cluster.volumes.get(step.volume)?.data.clone();
+                require(self.backups.insert(backup, data).is_none())?;
+            }
+            Verify => require(self.backups.contains_key(&backup))?,
+            DeleteBackup => drop(self.backups.remove(&backup)?),
+            Collect | Restart => {}
+            CopyCreate | CopySet | Round | Demote | Promote | ForcePromote | CopyDelete | Release => {
+                self.apply_to_copy(step, choice)?;
+            }
+            Snapshot | DeleteSnapshot | UndeleteSnapshot | Revert => {
+                let is_limited: bool = cluster.limits(cluster.volumes.get(step.volume)?);
+                let volume: &mut Volume = cluster.volumes.get_mut(step.volume)?;
+                let before: usize = volume.snapshots.len();
+                volume.apply_to_snapshots(step, choice)?;
+                require(!is_limited || volume.snapshots.len() <= before)?;
+            }
+            Write | Trim | Resize | Replicas | Move | Salvage | Repair | Rewrap | SetTenant | SetLabel | SetBoth
+            | SetLocality | FillLabels | Limit | ProtectBin | ProtectPoints | Attach | Detach | Export | Unexport
+            | Sleep | Wake | DiskExport => cluster.volumes.get_mut(step.volume)?.apply(step, choice)?,
+        }
+        self.note_irregularities(step);
+        Some(())
+    }
+
+    /// The named client never connects, so after a while another one may have its volume.
+    fn take_over(&mut self, step: &Step) {
+        if let Some(volume) = self.at_mut(step.site).volumes.get_mut(step.volume)
+            && volume.holder == Holder::Client
+            && matches!(step.operation, Write | Trim | Export)
+        {
+            volume.holder = Holder::Nobody;
+        }
+    }
+
+    pub(super) fn wake_for_client(&mut self, step: &Step) {
+        if let Some(volume) = self.at_mut(step.site).volumes.get_mut(step.volume)
+            && volume.content == Content::Asleep
+            && matches!(step.operation, Write | Trim | Attach | Export)
+        {
+            volume.content = Content::Waking;
+        }
+    }
+}
+
+impl Cluster {
+    fn add(&mut self, name: Name, volume: Volume) -> Option<()> {
+        require(!self.limits(&volume) && self.volumes.insert(name, volume).is_none())
+    }
+
+    fn create(&mut self, step: &Step) -> Option<()> {
+        let (replicas, is_encrypted): (usize, bool) = wanted(step.operation);
+        if let Some(own) = self.volumes.get(step.volume) {
+            return require(
+                (own.replicas, own.data.is_encrypted, own.data.image.blocks) == (replicas, is_encrypted, SMALL),
+            );
+        }
+        require(replicas == 1 || step.site == Site::East)?;
+        let data: Data = Data {
+            image: Image::empty(),
+            is_encrypted,
+            settings: Settings::new(),
+        };
+        self.add(step.volume, Volume::new(data, replicas, Origin::Created))
+    }
+
+    fn clone_volume(&mut self, step: &Step) -> Option<()> {
+        let snapshot: Option<Name> = (step.operation == CloneSnapshot).then(|| step.snapshot());
+        let origin: Origin = Origin::Cloned(step.volume, snapshot);
+        if let Some(own) = self.volumes.get(step.other) {
+            return require(own.origin == origin);
+        }
+        let source: &Volume = self.volumes.get(step.volume)?;
+        let mut clone: Volume = Volume::new(source.data.clone(), source.replicas, origin);
+        if let Some(snapshot) = snapshot {
+            clone.data.image = source.snapshots.get(snapshot)?.clone();
+        }
+        self.add(step.other, clone)
+    }
+
+    fn delete(&mut self, step: &Step, choice: usize) -> Option<()> {
+        let mut volume: Volume = self.volumes.remove(step.volume)?;
+        let is_unused: bool = volume.holder == Holder::Nobody && !volume.is_exported;
+        require(step.operation != Delete || (is_unused && volume.snapshots.is_empty() && volume.diverged.is_empty()))?;
+        if step.operation != DeleteNow && volume.uses_bin() && volume.content != Content::Restoring {
+            if volume.holder == Holder::Client && choice == 0 {
+                volume.holder = Holder::Nobody;
+            }
+            self.bin.push((step.volume, volume));
+        }
+        Some(())
+    }
+
+    fn undelete(&mut self, step: &Step, choice: usize) -> Option<()> {
+        let (index, _): (usize, &Volume) = self.binned(step.volume).nth_back(choice)?;
+        let (name, mut volume): (Name, Volume) = self.bin.remove(index);
+        volume.is_exported = false;
+        self.add(if step.operation == UndeleteAs { step.other } else { name }, volume)
+    }
+
+    fn restore(&mut self, step: &Step, backup: Option<&Data>) -> Option<()> {
+        let origin: Origin = Origin::Restored(step.number);
+        if !self.volumes.contains_key(step.other) {
+            let mut volume: Volume = Volume::new(backup?.clone(), 1, origin);
+            volume.content = Content::Restoring;
+            // Whether a quota refuses it depends on whether it keeps its tenant, which is compared afterwards.
+            self.volumes.insert(step.other, volume);
+        }
+        let volume: &mut Volume = self.volumes.get_mut(step.other)?;
+        if step.operation == Restore {
+            volume.content = Content::Whole;
+        }
+        require(volume.origin == origin)
+    }
+}
+
+impl Volume {
+    fn apply(&mut self, step: &Step, choice: usize) -> Option<()> {
+        for setting in Setting::changed_by(step.operation) {
+            self.data.settings.remove(setting);
+            let value: Option<&str> = setting.describe().1[step.side()];
+            self.data
+                .settings
+                .extend(value.map(|value| (*setting, value.to_owned())));
+        }
+        match step.operation {
+            Write | Trim => self.write(step)?,
+            Resize => self.data.image.blocks = LARGE,
+            Replicas => self.replicas = [3, 1][step.side()],
+            FillLabels => self.has_full_labels = true,
+            Attach => {
+                require(self.holder != Holder::Fence && !self.is_exported)?;
+                self.holder = Holder::Client;
+            }
+            Detach | Salvage => {
+                if self.holder == Holder::Client && (step.operation == Detach || choice == 0) {
+                    self.holder = Holder::Nobody;
+                }
+                self.is_exported &= step.operation == Detach;
+            }
+            Export => {
+                require(self.holder == Holder::Nobody)?;
+                self.is_exported = true;
+            }
+            Unexport => self.is_exported = false,
+            Sleep if self.content == Content::Asleep => {}
+            Sleep => {
+                require(self.is_free())?;
+                (self.content, self.has_slept) = (Content::Asleep, true);
+            }
+            Wake if self.content == Content::Restoring && choice == 0 => {}
+            Wake => self.content = Content::Whole,
+            // Without the backup, the result would have holes.
+            DiskExport => require(self.content == Content::Whole)?,
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn write(&mut self, step: &Step) -> Option<()> {
+        require(self.holder == Holder::Nobody && self.content != Content::Asleep)?;
+        for address in image::blocks_of(step.number) {
+            require(address < self.data.image.blocks)?;
+            match step.operation {
+                Write => self.data.image.written.insert(address, step.number),
+                _ => self.data.image.written.remove(&address),
+            };
+        }
+        Some(())
+    }
+
+    fn apply_to_snapshots(&mut self, step: &Step, choice: usize) -> Option<()> {
+        let name: Name = step.snapshot();
+        match step.operation {
+            Snapshot => drop(self.snapshots.entry(name).or_insert_with(|| self.data.image.clone())),
+            DeleteSnapshot => {
+                let image: Image = self.snapshots.remove(name)?;
+                if self.uses_bin() {
+                    self.binned_snapshots.push((name, image));
+                }
+            }
+            UndeleteSnapshot => {
+                let entries = self.binned_snapshots.iter().enumerate();
+                let (index, _) = entries.filter(|(_, (own, _))| *own == name).nth_back(choice)?;
+                require(
+                    self.snapshots
+                        .insert(name, self.binned_snapshots.remove(index).1)
+                        .is_none(),
+                )?;
+            }
+            _ => {
+                let before: Image = self.data.image.clone();
+                self.data.image.overwrite(self.snapshots.get(name)?);
+                // The name of an earlier revert's snapshot repeats that revert, whose result must still hold.
+                match self.snapshots.contains_key(step.undo()) {
+                    true => require(self.data.image == before)?,
+                    false => {
+                        require(self.is_free())?;
+                        self.snapshots.insert(step.undo(), before);
+                    }
+                }
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,106 @@
+//! The states that a step meets. They name the cells of the coverage table, and the circumstances of known faults.
+
+use std::collections::BTreeSet;
+
+use super::{Cluster, Content, Holder, Model, Origin, Role, Volume};
+use crate::step::Operation::*;
+use crate::step::{Name, Step};
+
+/// A volume is in several of these at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum State {
+    Absent,
+    Binned,
+    Whole,
+    Asleep,
+    Waking,
+    Woken,
+    Restoring,
+    Cloned,
+    Encrypted,
+    Replicated,
+    Snapshots,
+    Attached,
+    Exported,
+    Primary,
+    Demoted,
+    Standby,
+    AtQuota,
+    FullLabels,
+}
+
+impl State {
+    pub(crate) const ALL: [Self; 18] = [
+        Self::Absent,
+        Self::Binned,
+        Self::Whole,
+        Self::Asleep,
+        Self::Waking,
+        Self::Woken,
+        Self::Restoring,
+        Self::Cloned,
+        Self::Encrypted,
+        Self::Replicated,
+        Self::Snapshots,
+        Self::Attached,
+        Self::Exported,
+        Self::Primary,
+        Self::Demoted,
+        Self::Standby,
+        Self::AtQuota,
+        Self::FullLabels,
+    ];
+
+    fn holds(self, cluster: &Cluster, volume: &Volume) -> bool {
+        match self {
+            Self::Absent | Self::Binned => false,
+            Self::Whole => volume.content == Content::Whole,
+            Self::Asleep => volume.content == Content::Asleep,
+            Self::Waking => volume.content == Content::Waking,
+            Self::Woken => volume.content == Content::Whole && volume.has_slept,
+            Self::Restoring => volume.content == Content::Restoring,
+            Self::Cloned => matches!(volume.origin, Origin::Cloned(..)),
+            Self::Encrypted => volume.data.is_encrypted,
+            Self::Replicated => volume.replicas > 1,
+            Self::Snapshots => !volume.snapshots.is_empty(),
+            Self::Attached => volume.holder == Holder::Client,
+            Self::Exported => volume.is_exported,
+            Self::Primary => volume.role == Role::Primary && volume.holder != Holder::Fence,
+            Self::Demoted => volume.role == Role::Primary && volume.holder == Holder::Fence,
+            Self::Standby => volume.role == Role::Standby,
+            Self::AtQuota => cluster.limits(volume),
+            Self::FullLabels => volume.has_full_labels,
+        }
+    }
+}
+
+impl Model {
+    /// Those of all volumes that the step acts on.
+    pub(crate) fn states(&self, step: &Step) -> BTreeSet<State> {
+        let cluster: &Cluster = self.at(step.site);
+        let names: Vec<Name> = match (step.operation, &self.copy) {
+            (operation, Some(copy)) if operation.is_of_copy() => copy.members.iter().copied().collect(),
+            (CopyCreate | CopySet, _) => step.members(),
+            (Restore | RestoreNoWait, _) => vec![step.other],
+            (EmptyBin | Collect | SetQuota | DeleteQuota | Restart, _) => crate::step::VOLUMES.into(),
+            _ => vec![step.volume],
+        };
+        let mut states: BTreeSet<State> = BTreeSet::new();
+        for name in names {
+            let binned: Option<&Volume> = cluster.binned(name).next_back().map(|(_, volume)| volume);
+            let live: Option<&Volume> = cluster.volumes.get(name);
+            states.extend(
+                binned
+                    .map(|_| State::Binned)
+                    .or(live.is_none().then_some(State::Absent)),
+            );
+            let subject: Option<&Volume> = match step.operation {
+                Undelete | UndeleteAs => binned.or(live),
+                _ => live,
+            };
+            let holds = |state: &State| subject.is_some_and(|volume| state.holds(cluster, volume));
+            states.extend(State::ALL.into_iter().filter(holds));
+        }
+        states
+    }
+}

@@ -1,0 +1,113 @@
+//! Visits cells of state and operation in turn, since chance would leave the rare ones out.
+//!
+//! A seed has one state, and a few operations that it tries in it. Any 198 consecutive seeds try all pairs.
+
+use anyhow::Result;
+
+use crate::model::State;
+use crate::step::Operation::{self, *};
+use crate::step::{Name, Site, Step};
+use crate::trial::Trial;
+
+const PER_SEED: usize = 5;
+/// The volume that is brought into the state, and the name for what is made from it.
+const SUBJECT: Name = "u";
+const SPARE: Name = "w";
+/// The number of the backup and the first write. It names the snapshot `s0`, and the first value of each setting.
+const NUMBER: u32 = 0;
+
+/// Steps in the cluster under test (`true`) or the other one, from a volume that was just written.
+const fn recipe(state: State) -> &'static [(bool, Operation)] {
+    match state {
+        State::Absent => &[(true, DeleteNow)],
+        State::Binned => &[(true, DeleteForce)],
+        State::Whole | State::Encrypted | State::Replicated | State::Cloned => &[],
+        State::Asleep => &[(true, Sleep)],
+        State::Waking => &[(true, Sleep), (true, Attach), (true, Detach)],
+        State::Woken => &[(true, Sleep), (true, Wake)],
+        State::Restoring => &[
+            (true, DeleteBackup),
+            (true, BackUp),
+            (true, DeleteNow),
+            (true, RestoreNoWait),
+        ],
+        State::Snapshots => &[(true, Snapshot)],
+        State::Attached => &[(true, Attach)],
+        State::Exported => &[(true, Export)],
+        State::Primary => &[(true, CopyCreate), (true, Round), (false, Round)],
+        State::Demoted => &[(true, CopyCreate), (true, Round), (false, Round), (true, Demote)],
+        State::Standby => &[(false, CopyCreate), (false, Round), (true, Round)],
+        State::AtQuota => &[(true, SetTenant), (true, SetQuota)],
+        State::FullLabels => &[(true, FillLabels)],
+    }
+}
+
+pub(crate) fn run(trial: &mut Trial, seed: u64) -> Result<()> {
+    let (turn, state): (usize, State) = {
+        let seed: usize = seed.try_into()?;
+        (seed / State::ALL.len(), State::ALL[seed % State::ALL.len()])
+    };
+    let turns: usize = Operation::ALL.len().div_ceil(PER_SEED);
+    let operations = Operation::ALL.iter().copied().skip(turn % turns).step_by(turns);
+    for operation in operations {
+        let needs_east: bool = state == State::Replicated || matches!(operation, Replicas | Move | CreateReplicated);
+        let site: Site = if needs_east && operation != DiskExport {
+            Site::East
+        } else {
+            Site::West
+        };
+        let makes_volume: bool = matches!(operation, Clone | CloneSnapshot | UndeleteAs);
+        let step: Step = Step::new(site, operation, SUBJECT, NUMBER).to(if makes_volume { SPARE } else { SUBJECT });
+        let is_in_state = |trial: &Trial| -> Result<bool> {
+            let read: Step = Step::new(site, Write, SUBJECT, NUMBER);
+            Ok(trial.model()?.states(&read).contains(&state))
+        };
+        if !is_in_state(trial)? {
+            clear(trial)?;
+            reach(trial, state, site)?;
+        }
+        trial.take(step)?;
+    }
+    clear(trial)
+}
+
+fn reach(trial: &mut Trial, state: State, site: Site) -> Result<()> {
+    let source: Site = if state == State::Standby { site.other() } else { site };
+    let (create, first): (Operation, Name) = match state {
+        State::Encrypted => (CreateEncrypted, SUBJECT),
+        State::Replicated => (CreateReplicated, SUBJECT),
+        State::Cloned => (Create, SPARE),
+        _ => (Create, SUBJECT),
+    };
+    trial.take(Step::new(source, create, first, NUMBER))?;
+    trial.take(Step::new(source, Write, first, 1))?;
+    if first == SPARE {
+        trial.take(Step::new(site, Clone, SPARE, NUMBER).to(SUBJECT))?;
+    }
+    recipe(state).iter().try_for_each(|&(is_here, operation)| {
+        // This copy has no lease.
+        let number: u32 = if operation == CopyCreate { 1 } else { NUMBER };
+        trial.take_if_it_changes(Step::new(
+            if is_here { site } else { site.other() },
+            operation,
+            SUBJECT,
+            number,
+        ))
+    })
+}
+
+/// Removes the copy, the quotas and the volumes.
+fn clear(trial: &mut Trial) -> Result<()> {
+    for (operation, volume) in [
+        (CopyDelete, SUBJECT),
+        (DeleteQuota, SUBJECT),
+        (DeleteNow, SUBJECT),
+        (DeleteNow, SPARE),
+        (EmptyBin, SUBJECT),
+    ] {
+        for site in Site::ALL {
+            trial.take_if_it_changes(Step::new(site, operation, volume, NUMBER))?;
+        }
+    }
+    Ok(())
+}

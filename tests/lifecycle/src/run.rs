@@ -1,0 +1,195 @@
+//! Runs the seeds, and reports what they have found and covered.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_support::{product, target_dir};
+use cairn_tests::Binaries;
+use clap::Args;
+
+use crate::coverage::Coverage;
+use crate::finding::{Finding, Rule};
+use crate::known::{self, KNOWN};
+use crate::sequence;
+use crate::shrink::shrink;
+use crate::step::{Operation, Step};
+use crate::trial::Trial;
+
+/// While shrinking, a timeout only costs a longer script.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What `cargo xtask lifecycle` takes.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  cargo xtask lifecycle --seeds 200 --start 1000\n  cargo xtask lifecycle --start 41 --seeds 1"
+)]
+pub(crate) struct Options {
+    /// How many sequences to run, each on fresh clusters.
+    #[arg(long, default_value_t = 10)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    start: u64,
+    /// Random steps in each, between its opening and its ending.
+    #[arg(long, default_value_t = 25)]
+    steps: usize,
+    /// How many sequences run at once.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Leave out the steps whose outcome depends on timing, such as kills in the middle of a command.
+    #[arg(long)]
+    steady: bool,
+    /// Fail only for faults that are not on the list of known ones.
+    #[arg(long)]
+    allow_known: bool,
+    /// First check that each known fault is still found by its example.
+    #[arg(long)]
+    examples: bool,
+    /// How many shorter sequences to try for each new kind of finding.
+    #[arg(long, value_name = "RUNS", default_value_t = 40)]
+    shrink: usize,
+    /// After so many seconds a command counts as stuck, and a promised step as refused.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u64,
+}
+
+/// What is left of a trial when its clusters are gone.
+struct Ended {
+    seed: u64,
+    steps: Vec<Step>,
+    findings: Vec<Finding>,
+    coverage: Coverage,
+}
+
+fn is_new(finding: &Finding) -> bool {
+    known::find(finding.kind(), &finding.states).is_none()
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let binaries: Binaries = product::build_development()?;
+    if options.examples {
+        check_examples(&binaries, Duration::from_secs(options.timeout))?;
+    }
+    let mut coverage: Coverage = Coverage::default();
+    let mut known: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut new: BTreeMap<(Rule, Operation), (Finding, Vec<Step>)> = BTreeMap::new();
+    for ended in run_seeds(&binaries, options)? {
+        coverage.merge(&ended.coverage);
+        for finding in ended.findings {
+            match known::find(finding.kind(), &finding.states) {
+                Some(fault) => *known.entry(fault.what).or_default() += 1,
+                None if new
+                    .get(&finding.kind())
+                    .is_some_and(|(own, _)| own.steps <= finding.steps) => {}
+                None => drop(new.insert(finding.kind(), (finding.clone(), ended.steps[..finding.steps].to_vec()))),
+            }
+        }
+    }
+    println!();
+    coverage.print();
+    known
+        .iter()
+        .for_each(|(what, count)| println!("known, {count} times: {what}"));
+    for (finding, steps) in new.values() {
+        write_script(&binaries, finding.clone(), steps.clone(), options.shrink)?;
+    }
+    ensure!(new.is_empty(), "new kinds of findings: {}", new.len());
+    ensure!(options.allow_known || known.is_empty(), "known faults were found");
+    Ok(())
+}
+
+fn check_examples(binaries: &Binaries, timeout: Duration) -> Result<()> {
+    let mut gone: Vec<&str> = Vec::new();
+    for known in KNOWN {
+        let findings: Vec<Finding> = Trial::replay(binaries, timeout, &known.steps())?.findings;
+        if findings.iter().any(|own| known.matches(own.kind(), &own.states)) {
+            println!("still there: {}", known.what);
+        } else {
+            findings.iter().for_each(|finding| println!("instead: {finding}"));
+            gone.push(known.what);
+        }
+    }
+    ensure!(
+        gone.is_empty(),
+        "not found any more, so delete them from the list: {gone:#?}"
+    );
+    Ok(())
+}
+
+fn run_seeds(binaries: &Binaries, options: &Options) -> Result<Vec<Ended>> {
+    let seeds = Mutex::new(options.start..options.start.saturating_add(options.seeds));
+    let (sender, results) = mpsc::channel::<Result<Ended>>();
+    thread::scope(|scope| {
+        for _ in 0..options.jobs {
+            let (sender, seeds): (Sender<Result<Ended>>, _) = (sender.clone(), &seeds);
+            scope.spawn(move || {
+                let next = || seeds.lock().ok()?.next();
+                let run = |seed: u64| run_seed(binaries, options, seed).with_context(|| format!("seed {seed}"));
+                // After an error nobody receives any more.
+                std::iter::from_fn(next).try_for_each(|seed| sender.send(run(seed)).ok())
+            });
+        }
+        drop(sender);
+        let mut all: Vec<Ended> = results.into_iter().collect::<Result<_>>()?;
+        all.sort_by_key(|ended| ended.seed);
+        Ok(all)
+    })
+}
+
+fn run_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Ended> {
+    let mut trial: Trial = Trial::start(binaries, Duration::from_secs(options.timeout))?;
+    trial.is_steady = options.steady;
+    sequence::run(&mut trial, seed, options.steps)
+        .with_context(|| format!("the files are in {}", trial.world.keep_files()))?;
+    let new: Vec<String> = trial
+        .findings
+        .iter()
+        .filter(|own| is_new(own))
+        .map(|own| format!("\n    {own}"))
+        .collect();
+    let known: usize = trial.findings.len() - new.len();
+    let files: String = match new.is_empty() {
+        true => String::new(),
+        false => format!("\n    the files are in {}", trial.world.keep_files()),
+    };
+    println!(
+        "seed {seed}: {} steps, {known} known findings{}{files}",
+        trial.steps.len(),
+        new.concat()
+    );
+    Ok(Ended {
+        seed,
+        steps: trial.steps,
+        findings: trial.findings,
+        coverage: trial.coverage,
+    })
+}
+
+fn write_script(binaries: &Binaries, mut finding: Finding, steps: Vec<Step>, runs: usize) -> Result<()> {
+    let (rule, operation): (Rule, Operation) = finding.kind();
+    shrink(steps, runs, |fewer| {
+        let findings: Vec<Finding> = Trial::replay(binaries, SHRINK_TIMEOUT, fewer)?.findings;
+        let again: Option<Finding> = findings
+            .into_iter()
+            .find(|own| own.kind() == (rule, operation) && is_new(own));
+        Ok(again.map(|again| finding = again).is_some())
+    })?;
+    let dir: PathBuf = target_dir().join("lifecycle");
+    let path: PathBuf = dir.join(format!("{rule:?}-{operation:?}.sh").to_lowercase());
+    fs::create_dir_all(&dir)?;
+    fs::write(&path, finding.to_shell())?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+    println!(
+        "\n{finding}\n    {}\nthe script is {}",
+        finding.script.join("\n    "),
+        path.display()
+    );
+    Ok(())
+}

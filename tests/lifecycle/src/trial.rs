@@ -1,0 +1,274 @@
+//! Takes steps on the real clusters, and keeps the models that agree with all that was seen.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use cairn_tests::Binaries;
+use serde_json::json;
+
+use crate::coverage::Coverage;
+use crate::finding::{Finding, Rule, Violation};
+use crate::image::{Image, SECRET};
+use crate::known;
+use crate::model::{Content, Model, State};
+use crate::observation::Observation;
+use crate::step::{Operation, Site, Step};
+use crate::world::{Outcome, World};
+
+/// A request that needs the backup waits for a worker, and none runs.
+const FILLING_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// One sequence on fresh clusters.
+pub(crate) struct Trial {
+    pub(crate) world: World,
+    /// Never empty.
+    models: BTreeSet<Model>,
+    /// The states that the last step has met.
+    states: BTreeSet<State>,
+    /// Whether steps are left out whose outcome depends on timing.
+    pub(crate) is_steady: bool,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) coverage: Coverage,
+}
+
+fn after(models: &BTreeSet<Model>, step: &Step) -> BTreeSet<Model> {
+    models.iter().flat_map(|model| model.after(step)).collect()
+}
+
+impl Trial {
+    /// `timeout` bounds each command, and the time for which a promised step is repeated.
+    pub(crate) fn start(binaries: &Binaries, timeout: Duration) -> Result<Self> {
+        Ok(Self {
+            world: World::start(binaries, timeout)?,
+            models: [Model::default()].into(),
+            states: BTreeSet::new(),
+            is_steady: false,
+            steps: Vec::new(),
+            findings: Vec::new(),
+            coverage: Coverage::default(),
+        })
+    }
+
+    /// Takes all steps, unless a finding ends the sequence.
+    pub(crate) fn replay(binaries: &Binaries, timeout: Duration, steps: &[Step]) -> Result<Self> {
+        let mut trial: Self = Self::start(binaries, timeout)?;
+        steps.iter().try_for_each(|step| trial.take(*step))?;
+        trial.search_plaintext()?;
+        Ok(trial)
+    }
+
+    /// One of those that are possible.
+    pub(crate) fn model(&self) -> Result<&Model> {
+        self.models.first().context("no model is left")
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.findings.iter().any(Finding::ends_sequence)
+    }
+
+    pub(crate) fn take_if_it_changes(&mut self, step: Step) -> Result<()> {
+        match self.model()?.is_changed_by(&step) {
+            true => self.take(step),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn take(&mut self, step: Step) -> Result<()> {
+        let is_left_out =
+            |model: &Model| model.waits_for_lease(&step) || (self.is_steady && model.depends_on_timing(&step));
+        if self.is_over() || self.models.iter().any(is_left_out) {
+            return Ok(());
+        }
+        self.steps.push(step);
+        self.states = self.model()?.states(&step);
+        let is_promised: bool = self.models.iter().all(|model| model.promises(&step));
+        // A known refusal is not worth waiting for.
+        let insists: bool = is_promised && known::find((Rule::Refused, step.operation), &self.states).is_none();
+        let (outcome, may_be_done): (Outcome, bool) = self.repeat(&step, insists)?;
+        self.coverage
+            .add(step.operation, &self.states, outcome == Outcome::Done);
+        let mut before: BTreeSet<Model> = self.models.clone();
+        if may_be_done {
+            // A promised step may be refused only because it was done.
+            before.retain(|_| !insists || outcome == Outcome::Done);
+            before.extend(after(&self.models, &step));
+        }
+        let next: BTreeSet<Model> = match &outcome {
+            Outcome::Done => after(&before, &step),
+            Outcome::Unknown(_) if step.operation.is_repeatable() => BTreeSet::new(),
+            Outcome::Refused(_) | Outcome::Unknown(_) => {
+                before.iter().flat_map(|model| model.after_refusal(&step)).collect()
+            }
+        };
+        match (&outcome, next.is_empty()) {
+            (Outcome::Done, true) => self.report(Rule::Accepted, "it has succeeded", "[ $status != 0 ]"),
+            (Outcome::Unknown(said), true) => self.report(Rule::Stuck, said, "[ $status != 5 ]"),
+            (Outcome::Refused(said) | Outcome::Unknown(said), _) if is_promised && !may_be_done => {
+                self.report(Rule::Refused, said, "[ $status = 0 ]");
+            }
+            _ => {}
+        }
+        if self.is_over() {
+            return Ok(());
+        }
+        self.models = next;
+        self.observe(step.site);
+        self.check_diagnosis(&step)
+    }
+
+    /// Repeats a step whose outcome is unknown, and with `insists` one that is refused. Also returns whether an attempt that did not
+    /// end in success may have had its effect.
+    fn repeat(&mut self, step: &Step, insists: bool) -> Result<(Outcome, bool)> {
+        let mut may_be_done: bool = false;
+        if let Some(after_ms) = step.kill_after_ms {
+            let words: String = self.words(step)?;
+            self.world.interrupt(step.site, &words, after_ms)?;
+            may_be_done = true;
+        }
+        let (begun, mut refusals): (Instant, u32) = (Instant::now(), 0);
+        loop {
+            let outcome: Outcome = self.attempt(step)?;
+            let again: bool = match outcome {
+                Outcome::Done => false,
+                // After an interruption the refusal may be for having succeeded, so it is not awaited for long.
+                Outcome::Refused(_) => insists && (!may_be_done || refusals < 15),
+                Outcome::Unknown(_) => step.operation.is_repeatable(),
+            };
+            may_be_done |= matches!(outcome, Outcome::Unknown(_));
+            if !again || begun.elapsed() > self.world.timeout {
+                return Ok((outcome, may_be_done));
+            }
+            refusals += 1;
+            thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn words(&self, step: &Step) -> Result<String> {
+        let mut words: String = step.words();
+        if step.operation == Operation::Move {
+            let nodes: Vec<String> = self.world.nodes_of(step.site, step.volume)?;
+            words = words.replace("{node}", nodes.first().map_or("a", String::as_str));
+        }
+        let copied: String = self.model()?.at(step.site).copied().join(" ");
+        Ok(words.replace("{copied}", if copied.is_empty() { step.volume } else { &copied }))
+    }
+
+    fn attempt(&mut self, step: &Step) -> Result<Outcome> {
+        let words: String = self.words(step)?;
+        Ok(match step.operation {
+            Operation::Write | Operation::Trim => {
+                let volume = self.model()?.volume(step);
+                let is_secret: bool = volume.is_some_and(|own| own.data.is_encrypted);
+                let is_whole: bool = volume.is_none_or(|own| own.content == Content::Whole);
+                let timeout: Duration = if is_whole { self.world.timeout } else { FILLING_TIMEOUT };
+                self.world.write(step, is_secret, timeout)
+            }
+            Operation::FillLabels => self.world.fill_labels(step.site, step.volume),
+            Operation::Restart => self.world.restart(step.site)?,
+            Operation::Salvage => self.world.salvage(step)?,
+            Operation::DiskExport => self.export_disk(step)?,
+            Operation::Revert if step.kill_after_ms.is_none() => self.revert(step, &words),
+            _ => self.world.run(step.site, &words),
+        })
+    }
+
+    /// A dry run is for the time before the client is stopped. It has to know every other obstacle.
+    fn revert(&mut self, step: &Step, words: &str) -> Outcome {
+        let dry: Outcome = self.world.run(step.site, &format!("{words} --dry-run"));
+        self.world.script.push("dry=$status".to_owned());
+        let outcome: Outcome = self.world.run(step.site, words);
+        let is_in_use: bool = self.states.contains(&State::Attached) || self.states.contains(&State::Exported);
+        let is_possible: bool = !after(&self.models, step).is_empty();
+        if let (Outcome::Done, Outcome::Refused(said), false, false) = (dry, &outcome, is_in_use, is_possible) {
+            self.report(Rule::DryRun, said, "[ $dry != 0 ] || [ $status = 0 ]");
+        }
+        outcome
+    }
+
+    fn export_disk(&mut self, step: &Step) -> Result<Outcome> {
+        let (outcome, image): (Outcome, Option<Image>) = self.world.export_disk(step)?;
+        let volumes = self.models.iter().filter_map(|model| model.volume(step));
+        let expected: Vec<Image> = volumes.map(|volume| volume.data.image.clone()).collect();
+        if let Some((image, first)) = image.filter(|image| !expected.contains(image)).zip(expected.first()) {
+            let check: String = format!("[ $status != 0 ] || expect '{first}' \"$(describe exported)\"");
+            self.report(
+                Rule::Content,
+                &format!("the export has {image} instead of {first}"),
+                &check,
+            );
+        }
+        Ok(outcome)
+    }
+
+    /// Keeps the models that agree with the cluster. If none does, the closest one says what is wrong.
+    fn observe(&mut self, site: Site) {
+        let seen: Observation = match Observation::take(&self.world, site) {
+            Ok(seen) => seen,
+            Err(error) => {
+                return self.report(
+                    Rule::Stuck,
+                    &format!("{error:#}"),
+                    &format!("settle {site}; is_settled {site}"),
+                );
+            }
+        };
+        let distance = |found: &[Violation]| (found.iter().filter(|own| !own.rule.lets_go_on()).count(), found.len());
+        let mut judged: Vec<(Model, Vec<Violation>)> = Vec::new();
+        for model in std::mem::take(&mut self.models) {
+            let found: Vec<Violation> = seen.differences(&model);
+            judged.push((model, found));
+        }
+        judged.sort_by_key(|(_, found)| distance(found));
+        let closest: Vec<Violation> = judged.first().map(|(_, found)| found.clone()).unwrap_or_default();
+        for (mut model, _) in judged
+            .into_iter()
+            .filter(|(_, found)| distance(found) == distance(&closest))
+        {
+            seen.correct(&mut model);
+            self.models.insert(model);
+        }
+        let mut rules: BTreeSet<Rule> = BTreeSet::new();
+        for Violation { rule, message, check } in closest.iter().filter(|own| rules.insert(own.rule)) {
+            self.report(*rule, message, check);
+        }
+    }
+
+    /// An exhausted quota raises an alert, so `cairn status` must have a problem.
+    fn check_diagnosis(&mut self, step: &Step) -> Result<()> {
+        let cluster = self.model()?.at(step.site);
+        if step.operation == Operation::SetQuota
+            && cluster.volumes.values().any(|volume| cluster.limits(volume))
+            && self.world.ask(step.site, "status")?["problems"] == json!([])
+        {
+            let check: String = format!("expect true \"$(shown {} status '.problems != []')\"", step.site);
+            self.report(Rule::Diagnosis, "a tenant is over its quota, and all is well", &check);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn search_plaintext(&mut self) -> Result<()> {
+        if self.world.has_plaintext()? {
+            let check: String = format!("! grep -rlaF {SECRET} ./*.disk ./*.d vault");
+            self.report(Rule::Plaintext, "an encrypted volume's data is on a disk", &check);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, rule: Rule, message: &str, check: &str) {
+        self.findings.extend(self.steps.last().map(|step| Finding {
+            violation: Violation {
+                rule,
+                message: message.to_owned(),
+                check: check.to_owned(),
+            },
+            operation: step.operation,
+            states: self.states.clone(),
+            steps: self.steps.len(),
+            script: self.world.script.clone(),
+        }));
+    }
+}

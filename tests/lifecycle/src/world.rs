@@ -1,0 +1,285 @@
+//! The two real clusters. All that changes them is also written down as a shell script.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Child;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::command::Ran;
+use cairn_tests::nbd::{Client, Command, Dialect};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, keys, s3, wait};
+use serde_json::Value;
+
+use crate::image::{self, BLOCK, Image, SECRET};
+use crate::step::{Name, Operation, Site, Step};
+
+/// For what the product is not judged by: starts and listings on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The exit code of `cairn` after which a change may or may not have happened.
+const UNAVAILABLE: i32 = 5;
+const LABELS_MAX: usize = 16;
+
+/// How a step has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    Refused(String),
+    Unknown(String),
+}
+
+impl Outcome {
+    fn of(ran: Result<Ran>) -> Self {
+        match ran {
+            Ok(ran) if ran.code == Some(0) => Self::Done,
+            Ok(ran) if ran.code.is_some_and(|code| code != UNAVAILABLE) => Self::Refused(ran.stderr),
+            Ok(ran) => Self::Unknown(ran.stderr),
+            Err(error) => Self::Unknown(error.to_string()),
+        }
+    }
+}
+
+pub(crate) struct World {
+    clusters: [Cluster; 2],
+    /// How long a command may take.
+    pub(crate) timeout: Duration,
+    pub(crate) script: Vec<String>,
+    has_secrets: bool,
+}
+
+fn start_cluster(binaries: &Binaries, engines: usize) -> Result<Cluster> {
+    let options: ClusterOptions = ClusterOptions {
+        engines,
+        disk_bytes: 128 << 20,
+        iscsi_host: Some("127.0.0.1"),
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::prepare(binaries, &options)?;
+    keys::write(cluster.dir(), 1)?;
+    let file: PathBuf = keys::path(cluster.dir());
+    for engine in &mut cluster.engines {
+        engine.config.master_keys = Some(file.clone());
+    }
+    cluster.found(options.disk_bytes)?;
+    Ok(cluster)
+}
+
+impl World {
+    pub(crate) fn start(binaries: &Binaries, timeout: Duration) -> Result<Self> {
+        let world: Self = Self {
+            clusters: [start_cluster(binaries, 4)?, start_cluster(binaries, 1)?],
+            timeout,
+            script: Vec::new(),
+            has_secrets: false,
+        };
+        let vault: PathBuf = world.at(Site::East).dir().join("vault");
+        fs::create_dir(&vault)?;
+        for site in Site::ALL {
+            let add: Tool = world.cairn(site, "backup target add vault dir").arg(&vault);
+            add.arg("--recovery-key-file").arg(vault.with_extension("key")).ok()?;
+        }
+        Ok(world)
+    }
+
+    const fn at(&self, site: Site) -> &Cluster {
+        &self.clusters[site as usize]
+    }
+
+    fn cairn(&self, site: Site, words: &str) -> Tool {
+        s3::as_user(self.at(site).cairn(), self.at(site).dir())
+            .args(["--timeout", &format!("{}s", self.timeout.as_secs())])
+            .args(words.split_whitespace())
+            .timeout(2 * self.timeout)
+    }
+
+    /// A command that changes nothing. `cairn status` has an answer whatever its exit code.
+    pub(crate) fn ask(&self, site: Site, words: &str) -> Result<Value> {
+        wait::until(words, TIMEOUT, || {
+            self.cairn(site, words).args(["-o", "json"]).run()?.json()
+        })
+    }
+
+    pub(crate) fn run(&mut self, site: Site, words: &str) -> Outcome {
+        let line: String = format!("at {site} {words}");
+        if self.script.last() != Some(&line) {
+            self.script.push(line);
+        }
+        Outcome::of(self.cairn(site, words).run())
+    }
+
+    /// Kills the command and all engines of its site, and starts those again.
+    pub(crate) fn interrupt(&mut self, site: Site, words: &str, after_ms: u64) -> Result<()> {
+        self.script.push(format!("interrupt {site} {after_ms}e-3 {words}"));
+        let mut command: Child = self.cairn(site, words).start()?;
+        thread::sleep(Duration::from_millis(after_ms));
+        command.kill().and_then(|()| command.wait())?;
+        self.power_cycle(site)
+    }
+
+    pub(crate) fn restart(&mut self, site: Site) -> Result<Outcome> {
+        self.script.push(format!("restart {site}"));
+        self.power_cycle(site).map(|()| Outcome::Done)
+    }
+
+    fn power_cycle(&mut self, site: Site) -> Result<()> {
+        let engines: &mut [Engine] = &mut self.clusters[site as usize].engines;
+        engines.iter_mut().try_for_each(Engine::kill)?;
+        self.start_engines(site)
+    }
+
+    fn start_engines(&mut self, site: Site) -> Result<()> {
+        let cluster: &mut Cluster = &mut self.clusters[site as usize];
+        cluster.start_engines().and_then(|()| cluster.wait_ready())
+    }
+
+    /// A write or a trim, by a client that stays no longer than `timeout`.
+    pub(crate) fn write(&mut self, step: &Step, is_secret: bool, timeout: Duration) -> Outcome {
+        let Step {
+            site, volume, number, ..
+        } = *step;
+        self.has_secrets |= is_secret;
+        let first: u32 = image::blocks_of(number).start;
+        let (command, data): (Command, Vec<u8>) = if step.operation == Operation::Write {
+            let kind: &str = image::kind(is_secret);
+            self.script
+                .push(format!("write {site} {volume} {kind} {number} {first}"));
+            let blocks = image::blocks_of(number).flat_map(|address| image::block(is_secret, number, address));
+            (Command::Write, blocks.collect())
+        } else {
+            self.script
+                .push(format!("io {site} {volume} 'discard {} 8192'", first * BLOCK));
+            (Command::Trim, Vec::new())
+        };
+        let dialect: Dialect = Dialect {
+            timeout,
+            ..Dialect::default()
+        };
+        let mut client: Client = match Client::connect_as(&self.at(site).engines[0].nbd_unix(), volume, dialect) {
+            Ok(client) => client,
+            Err(error) => return Outcome::Refused(format!("{error:#}")),
+        };
+        let outcome: Outcome = match client.call(command, (first * BLOCK).into(), 2 * BLOCK, &data) {
+            Ok(reply) if reply.error == 0 => Outcome::Done,
+            Ok(reply) => Outcome::Refused(format!("NBD error {}", reply.error)),
+            Err(error) => Outcome::Unknown(format!("{error:#}")),
+        };
+        // The engine may have closed the connection first.
+        let _ = client.disconnect();
+        outcome
+    }
+
+    /// Adds labels until one is refused.
+    pub(crate) fn fill_labels(&mut self, site: Site, volume: Name) -> Outcome {
+        let outcome: Outcome = self.run(site, &format!("volume show {volume}"));
+        let mut add = |number: usize| self.run(site, &format!("volume set {volume} --label filler{number}=x"));
+        (0..=LABELS_MAX).find(|number| add(*number) != Outcome::Done);
+        outcome
+    }
+
+    /// The nodes that have a volume's replicas.
+    pub(crate) fn nodes_of(&self, site: Site, volume: Name) -> Result<Vec<String>> {
+        let listed: Value = self.ask(site, "volume list")?;
+        let own = items(&listed["volumes"]).filter(|own| own["name"] == volume);
+        let replicas = own.flat_map(|own| items(&own["replicas"]));
+        Ok(replicas
+            .filter_map(|own| Some(own["node"].as_str()?.to_owned()))
+            .collect())
+    }
+
+    /// Takes the volume's quorum away first, if the meta group can keep its own. The other replicas return afterwards.
+    pub(crate) fn salvage(&mut self, step: &Step) -> Result<Outcome> {
+        let (site, volume): (Site, Name) = (step.site, step.volume);
+        let status: Value = self.ask(site, "cluster status")?;
+        let is_member =
+            |name: &String| items(&status["nodes"]).any(|node| node["name"] == **name && node["meta_member"] == true);
+        let mut nodes: Vec<String> = self.nodes_of(site, volume)?;
+        nodes.sort_by_key(is_member);
+        if nodes.len() != 3 || is_member(&nodes[0]) {
+            return Ok(self.run(site, &step.words()));
+        }
+        wait::until("all replicas are level", TIMEOUT, || {
+            let shown: Value = self.ask(site, &format!("volume show {volume}"))?;
+            ensure!(
+                items(&shown["replicas"]).all(|own| own["applied"] == shown["replicas"][0]["last"]),
+                "{shown}"
+            );
+            Ok(())
+        })?;
+        let mut killed: String = String::new();
+        for (index, engine) in self.clusters[site as usize].engines.iter_mut().enumerate() {
+            if nodes[..2].contains(&engine.config.name) {
+                killed += &format!(" {index}");
+                engine.kill()?;
+            }
+        }
+        self.script.push(format!("stop{killed}; sleep 10"));
+        let salvaged: Result<()> = wait::until("it is salvaged", self.timeout, || {
+            let outcome: Outcome = self.run(site, &step.words());
+            ensure!(outcome == Outcome::Done, "{outcome:?}");
+            Ok(())
+        });
+        self.script.push(format!("start{killed}; settle {site}"));
+        self.start_engines(site)?;
+        wait::until("it has three replicas again", TIMEOUT, || {
+            ensure!(self.nodes_of(site, volume)?.len() == 3, "it has not");
+            Ok(())
+        })?;
+        Ok(salvaged.map_or_else(|error| Outcome::Refused(error.to_string()), |()| Outcome::Done))
+    }
+
+    /// Exports a volume from the disk of the western engine, which is down meanwhile.
+    pub(crate) fn export_disk(&mut self, step: &Step) -> Result<(Outcome, Option<Image>)> {
+        let words = |disk: &str, keys: &str| {
+            let words: String = step.words().replace("{file}", "exported");
+            words.replace("{disk}", disk).replace("{keys}", keys)
+        };
+        self.script.push(format!(
+            "stop 4; at west {}; start 4; settle west",
+            words("4.disk", "keys")
+        ));
+        self.clusters[Site::West as usize].engines[0].kill()?;
+        let outcome: Outcome = Outcome::of(self.cairn(Site::West, &words("a.disk", "master-keys")).run());
+        self.start_engines(Site::West)?;
+        let read = || fs::read(self.at(Site::West).dir().join("exported"));
+        let bytes: Option<Vec<u8>> = (outcome == Outcome::Done).then(read).transpose()?;
+        Ok((outcome, bytes.as_deref().map(Image::parse)))
+    }
+
+    /// A volume or snapshot of so many bytes.
+    pub(crate) fn read(&self, site: Site, export: &str, bytes: &Value) -> Result<Image> {
+        let bytes: u32 = bytes.as_u64().context("no size")?.try_into()?;
+        wait::until(&format!("{export} can be read"), self.timeout, || {
+            let mut client: Client =
+                Client::connect(&self.at(site).engines[0].nbd_unix(), &format!("{export},access=read"))?;
+            let data: Vec<u8> = client.read(0, bytes)?;
+            client.disconnect()?;
+            Ok(Image::parse(&data))
+        })
+    }
+
+    /// Whether any disk, or the bucket, has what was written to an encrypted volume.
+    pub(crate) fn has_plaintext(&self) -> Result<bool> {
+        if !self.has_secrets {
+            return Ok(false);
+        }
+        let dirs = self.clusters.iter().map(Cluster::dir);
+        let ran: Ran = Tool::new("grep")
+            .args(["-rlaF", "-D", "skip", SECRET])
+            .args(dirs)
+            .run()?;
+        Ok(ran.stdout.lines().any(|file| !file.ends_with("/exported")))
+    }
+
+    /// Leaves the clusters' files, and says where.
+    pub(crate) fn keep_files(&mut self) -> String {
+        self.clusters.iter_mut().for_each(Cluster::keep_files);
+        let [east, west] = Site::ALL.map(|site| self.at(site).dir().display());
+        format!("{east} and {west}")
+    }
+}
+
+/// Those of a JSON array.
+pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
