@@ -112,7 +112,7 @@ impl Trial {
             }
             _ => {}
         }
-        if self.is_over() {
+        if next.is_empty() {
             return Ok(());
         }
         self.models = next;
@@ -178,12 +178,22 @@ impl Trial {
 
     /// A dry run is for the time before the client is stopped. It has to know every other obstacle.
     fn revert(&mut self, step: &Step, words: &str) -> Outcome {
-        let dry: Outcome = self.world.run(step.site, &format!("{words} --dry-run"));
+        let dry: String = format!("volume revert {} --to {} --dry-run", step.volume, step.snapshot());
+        let dry: Outcome = self.world.run(step.site, &dry);
         self.world.script.push("dry=$status".to_owned());
         let outcome: Outcome = self.world.run(step.site, words);
         let is_in_use: bool = self.states.contains(&State::Attached) || self.states.contains(&State::Exported);
-        let is_possible: bool = !after(&self.models, step).is_empty();
-        if let (Outcome::Done, Outcome::Refused(said), false, false) = (dry, &outcome, is_in_use, is_possible) {
+        // Such a step is repeated, and a lasting refusal is a finding of its own.
+        let is_promised: bool = self.models.iter().all(|model| model.promises(step));
+        // The dry run is not told the name of the undo snapshot.
+        let is_name_taken: bool = self
+            .models
+            .iter()
+            .filter_map(|model| model.volume(step))
+            .any(|own| own.snapshots.contains_key(step.undo()));
+        if let (Outcome::Done, Outcome::Refused(said), false) =
+            (dry, &outcome, is_in_use || is_name_taken || is_promised)
+        {
             self.report(Rule::DryRun, said, "[ $dry != 0 ] || [ $status = 0 ]");
         }
         outcome
