@@ -20,11 +20,11 @@ start() { for i in "$@"; do "$bin/cairn-engine" --config "$i.toml" >>"$i.log" 2>
 stop() { for i in "$@"; do kill -KILL "${pids[$i]}" && wait "${pids[$i]}"; done 2>/dev/null; }
 await() { for _ in {1..300}; do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; }
 is_settled() {
-    quiet "$1" volume list -o json | jq -e 'all(.volumes[]; .health == "healthy" and .state == "ready"
+    quiet "$1" volume list -o json | jq -en 'input | all(.volumes[]; .health == "healthy" and .state == "ready"
         and (.iscsi_target != null or (.attached_to // "" | length) != 1))'
 }
 settle() { await is_settled "$1"; }
-restart() { stop ${engines[$1]} && start ${engines[$1]} && settle "$1"; }
+restart() { stop ${engines[$1]}; start ${engines[$1]}; settle "$1"; }
 interrupt() { timeout -s KILL "$2" env CAIRN_CONFIG="$work/$1.toml" "$bin/cairn" --engine "$(addresses "$1")" "${@:3}"; restart "$1"; }
 io() { echo "+ $*" && timeout 10 qemu-io -f raw -c "$3" "$(uri "$1" "$2")"; status=$?; settle "$1"; }
 write() { # SITE VOLUME KIND NUMBER BLOCK

@@ -1,6 +1,7 @@
 //! Visits cells of state and operation in turn, since chance would leave the rare ones out.
 //!
-//! A seed has one state, and a few operations that it tries in it. Any 198 consecutive seeds try all pairs.
+//! A seed has one state, and a few operations that it tries in it. 198 consecutive seeds go through all pairs, unless a finding
+//! ends one early.
 
 use anyhow::Result;
 

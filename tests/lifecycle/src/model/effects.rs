@@ -46,6 +46,8 @@ impl Model {
             Verify => require(self.backups.contains_key(&backup))?,
             DeleteBackup => drop(self.backups.remove(&backup)?),
             Collect | Restart => {}
+            // A deleted volume can be exported for as long as its disk has it.
+            DiskExport if !cluster.volumes.contains_key(step.volume) => {}
             CopyCreate | CopySet | Round | Demote | Promote | ForcePromote | CopyDelete | Release => {
                 self.apply_to_copy(step, choice)?;
             }
