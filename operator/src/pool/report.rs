@@ -74,13 +74,6 @@ fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding>
 /// Whether all that was wished for is claimed.
 fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     let about = "Claimed";
-    if !plan.failing.is_empty() {
-        let message: String = format!(
-            "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
-            listed(&plan.failing)
-        );
-        return Finding::new(about, State::Bad, "DiskFailing", message);
-    }
     let problems: Vec<&str> = plan
         .blocked
         .iter()
@@ -140,6 +133,13 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
 
 /// What else is to be said of a pool that has nothing to claim now.
 fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
+    if !plan.failing.is_empty() {
+        let message: String = format!(
+            "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
+            listed(&plan.failing)
+        );
+        return Some(Finding::new(about, State::Bad, "DiskFailing", message));
+    }
     if !plan.on_system_disks.is_empty() {
         let message: String = format!(
             "an update of the operating system may overwrite these partitions of system disks: {}. Remove them with `cairn disk remove`, or name them in spec.selector.devices",
@@ -246,9 +246,9 @@ mod tests {
             ..pool
         });
         assert_eq!(reasons(&plan, promised), ["Overcommitted", "AllClaimed"]);
-        plan.blocked = vec!["y".to_owned()];
-        assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DeviceRefused"]);
         plan.failing = vec!["z".to_owned()];
         assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DiskFailing"]);
+        plan.blocked = vec!["y".to_owned()];
+        assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DeviceRefused"]);
     }
 }
