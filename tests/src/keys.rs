@@ -30,7 +30,16 @@ pub fn write(dir: &Path, last: u32) -> Result<()> {
 
 /// Three engines with key service, configured further by `configure`, joined into a cluster.
 pub fn cluster(options: &ClusterOptions, configure: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, options)?;
+    cluster_of(&Binaries::for_tests()?, options, configure)
+}
+
+/// The same with these programs.
+pub fn cluster_of(
+    binaries: &Binaries,
+    options: &ClusterOptions,
+    configure: impl FnOnce(&mut Cluster) -> Result<()>,
+) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(binaries, options)?;
     let file = path(cluster.dir());
     write(cluster.dir(), 1)?;
     for engine in &mut cluster.engines {

@@ -29,7 +29,7 @@ pub(crate) enum Rule {
     Export,
     /// A dry run has succeeded, and the command has not.
     DryRun,
-    /// `cairn status` is silent about a problem.
+    /// `cairn status` does not report a problem.
     Diagnosis,
 }
 

@@ -70,6 +70,10 @@ impl Trial {
         self.findings.iter().any(Finding::ends_sequence)
     }
 
+    fn is_promised(&self, step: &Step) -> bool {
+        self.models.iter().all(|model| model.promises(step))
+    }
+
     pub(crate) fn take_if_it_changes(&mut self, step: Step) -> Result<()> {
         match self.model()?.is_changed_by(&step) {
             true => self.take(step),
@@ -85,7 +89,7 @@ impl Trial {
         }
         self.steps.push(step);
         self.states = self.model()?.states(&step);
-        let is_promised: bool = self.models.iter().all(|model| model.promises(&step));
+        let is_promised: bool = self.is_promised(&step);
         // A known refusal is not worth waiting for.
         let insists: bool = is_promised && known::find((Rule::Refused, step.operation), &self.states).is_none();
         let (outcome, may_be_done): (Outcome, bool) = self.repeat(&step, insists)?;
@@ -184,7 +188,7 @@ impl Trial {
         let outcome: Outcome = self.world.run(step.site, words);
         let is_in_use: bool = self.states.contains(&State::Attached) || self.states.contains(&State::Exported);
         // Such a step is repeated, and a lasting refusal is a finding of its own.
-        let is_promised: bool = self.models.iter().all(|model| model.promises(step));
+        let is_promised: bool = self.is_promised(step);
         // The dry run is not told the name of the undo snapshot.
         let is_name_taken: bool = self
             .models

@@ -55,14 +55,7 @@ fn start_cluster(binaries: &Binaries, engines: usize) -> Result<Cluster> {
         iscsi_host: Some("127.0.0.1"),
         ..ClusterOptions::default()
     };
-    let mut cluster: Cluster = Cluster::prepare(binaries, &options)?;
-    keys::write(cluster.dir(), 1)?;
-    let file: PathBuf = keys::path(cluster.dir());
-    for engine in &mut cluster.engines {
-        engine.config.master_keys = Some(file.clone());
-    }
-    cluster.found(options.disk_bytes)?;
-    Ok(cluster)
+    keys::cluster_of(binaries, &options, |_| Ok(()))
 }
 
 impl World {

@@ -26,7 +26,7 @@ pub(super) struct Replication {
 }
 
 impl Volume {
-    /// Initiators log in again by themselves, with caches of content that may be replaced: a fence ends the export.
+    /// Initiators log in again automatically, with caches of content that may be replaced: a fence ends the export.
     fn fence(&mut self) {
         (self.holder, self.is_exported) = (Holder::Fence, false);
     }

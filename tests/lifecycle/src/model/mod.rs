@@ -170,7 +170,7 @@ impl Model {
     }
 
     /// A kill may come before or after the step's effect, a client that never connects loses its volume after a while, and a request
-    /// for data in a backup is given up after a time.
+    /// for data in a backup times out.
     pub(crate) fn depends_on_timing(&self, step: &Step) -> bool {
         let is_client: bool = matches!(step.operation, Operation::Write | Operation::Trim | Operation::Export);
         let waits = |volume: &Volume| volume.holder == Holder::Client || volume.content != Content::Whole;
