@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::ClusterOptions;
+use cairn_tests::cluster::{self, ClusterOptions};
 use cairn_tests::engine::Engine;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
@@ -128,6 +128,27 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         scene::settled(&cluster, &[])?;
     }
     scene::read_back(&cluster, GATEWAY, &mut scene::stop_clean(load)?.ledger)
+}
+
+#[test]
+fn the_last_report_of_a_node_does_not_undo_its_removal() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 8,
+        disk_bytes: 256 << 20,
+        ..ClusterOptions::default()
+    };
+    cluster::with_fresh(&options, |cluster| {
+        (0..3).try_for_each(|number| cluster.create_volume(&format!("idle-{number}"), 16 << 20))?;
+        scene::settled(cluster, &[])?;
+        // It is no member of the meta group, so the leader that has its report stays.
+        let victim: usize = options.engines - 1;
+        let name: String = cluster.engines[victim].config.name.clone();
+        // An engine reports every second.
+        scene::run_for(2);
+        cluster.engines[victim].kill()?;
+        cluster.cairn().args(["cluster", "remove", &name]).ok()?;
+        await_health(cluster, 3, "")
+    })
 }
 
 #[test]

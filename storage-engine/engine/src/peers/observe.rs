@@ -32,24 +32,29 @@ pub(crate) fn is_large(catalogue: &Catalogue) -> bool {
     catalogue.nodes.len() > ASKED_MAX
 }
 
-/// What the ready engines of a large cluster have reported in the last seconds.
+/// Whether a report agrees with all that the catalogue says of its node.
+///
+/// A report can be older than the catalogue, and its engine can have ended since. If it disagrees, acting on it might undo a later
+/// change, such as the removal of the node, so the engine is asked instead.
+fn confirms_catalogue(catalogue: &Catalogue, node: &NodeRecord, info: &api::NodeInfo) -> bool {
+    (info.rules, &info.zone, &info.rack) == (node.rules, &node.configured.zone, &node.configured.rack)
+        && healthy_disks(info).all(|(disk, _)| !catalogue.is_given_up(disk))
+}
+
+/// What the ready engines of a large cluster have reported in the last seconds, where it confirms the catalogue.
 pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<NodeId, Result<api::NodeInfo, String>> {
     // A node may be able to send, and yet be reached by nobody.
     let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
     let (reports, now) = (engine.planning.reports(), engine.planning.now());
-    let reported = |node: &NodeId| {
-        Some((
-            *node,
-            Ok(reports
-                .info(*node, now)
-                .filter(|info| info.state() == api::NodeState::Ready)?
-                .clone()),
-        ))
+    let reported = |node: &NodeRecord| {
+        let info: &api::NodeInfo = reports.info(node.id, now)?;
+        (info.state() == api::NodeState::Ready && confirms_catalogue(catalogue, node, info))
+            .then(|| (node.id, Ok(info.clone())))
     };
     catalogue
         .nodes
-        .keys()
-        .filter(|node| is_large(catalogue) && !unreachable.contains(node))
+        .values()
+        .filter(|node| is_large(catalogue) && !unreachable.contains(&node.id))
         .filter_map(reported)
         .collect()
 }
@@ -190,4 +195,45 @@ pub(crate) async fn around(engine: &Arc<Engine>, catalogue: &Catalogue, node: No
     );
     add_replicas(engine, catalogue, &mut seen).await;
     seen
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::Command;
+    use cairn_catalogue::samples::{add_volume, disk, node, run, sample};
+
+    use super::*;
+
+    #[test]
+    fn a_report_does_not_stand_in_after_its_node_was_removed_or_registered_anew() {
+        let mut catalogue: Catalogue = sample(4);
+        add_volume(&mut catalogue, "v", 4096, &[2, 3, 4]);
+        let record: NodeRecord = catalogue.nodes.get(&node(4)).unwrap().clone();
+        let report: api::NodeInfo = api::NodeInfo {
+            rules: record.rules,
+            zone: record.configured.zone.clone(),
+            rack: record.configured.rack.clone(),
+            disks: vec![api::Disk {
+                disk_id: disk(4).to_string(),
+                state: "ok".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        assert!(confirms_catalogue(&catalogue, &record, &report));
+
+        let changes: [fn(&mut NodeRecord); 3] = [
+            |later| later.rules += 1,
+            |later| later.configured.zone.push('z'),
+            |later| later.configured.rack.push('r'),
+        ];
+        for change in changes {
+            let mut later: NodeRecord = record.clone();
+            change(&mut later);
+            assert!(!confirms_catalogue(&catalogue, &later, &report), "{later:?}");
+        }
+
+        run(&mut catalogue, &Command::GiveUpDisk(disk(4))).unwrap();
+        assert!(!confirms_catalogue(&catalogue, &record, &report));
+    }
 }
