@@ -75,12 +75,19 @@ pub(super) fn run(plan: &Plan, node: &Node) -> Result<()> {
     supervise(vec![files, qemu(plan, node)?], &plan.dir.join("off"), &logs)
 }
 
+/// Without the CPU's support, `/dev/kvm` is that of PVM, which is made for guest kernels of its own.
+fn has_hardware_kvm() -> bool {
+    let cpu: String = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let has_extension: bool = cpu.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"));
+    has_extension && File::options().write(true).open("/dev/kvm").is_ok()
+}
+
 /// Its log is the guest's console.
 fn qemu(plan: &Plan, node: &Node) -> Result<Service> {
     let dir: PathBuf = plan.node_dir(node);
-    let accelerator: &str = match File::options().write(true).open("/dev/kvm") {
-        Ok(_) => "-accel kvm -cpu host",
-        Err(_) => {
+    let accelerator: &str = match has_hardware_kvm() {
+        true => "-accel kvm -cpu host",
+        false => {
             "-accel tcg,thread=multi,tb-size=1024 -cpu max,erms=off,la57=off,svm=off,avx=off,avx2=off,smap=off,pku=off"
         }
     };
