@@ -1,6 +1,7 @@
 //! What the commands that ask engines have in common.
 
 use cairn_api::control;
+use cairn_api::features::Feature;
 use cairn_client::{Engines, joining};
 use tonic::Response;
 
@@ -58,6 +59,22 @@ impl Context {
     /// The cluster as an engine sees it.
     pub(crate) async fn cluster(&self) -> Result<control::ClusterStatus, CliError> {
         joining::cluster(&self.engines).await
+    }
+
+    /// Fails unless every engine has a feature. One of an earlier release would ignore the fields that ask for it.
+    pub(crate) async fn require(&self, feature: Feature, doing: &str) -> Result<(), CliError> {
+        let request: control::GetClusterRequest = control::GetClusterRequest {
+            nodes_only: true,
+            ..Default::default()
+        };
+        let get = async |client: &mut cairn_client::Client| client.get_cluster(request).await;
+        match self.engines.call(doing, get).await?.get_ref().engine_without(feature) {
+            None => Ok(()),
+            Some(engine) => Err(CliError::failed(
+                format!("{doing}: engine '{engine}' is of an earlier release"),
+                "upgrade all engines first",
+            )),
+        }
     }
 
     /// The nodes' names. They only make output readable, so a failure leaves ids instead of ending the command.

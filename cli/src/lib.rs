@@ -3,6 +3,7 @@
 
 pub mod args;
 mod commands;
+mod compat;
 mod context;
 mod contexts;
 mod dashboard;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
-use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::control::{GetClusterRequest, GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::features::Feature;
 use cairn_tls::{Connector, Credentials};
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
@@ -114,6 +115,20 @@ impl Engines {
         self.ask(|client| call(client, request.clone())).await
     }
 
+    /// The name of an engine that lacks a feature, if any does.
+    pub(crate) async fn engine_without(&self, feature: Feature) -> Result<Option<String>, Status> {
+        let request: GetClusterRequest = GetClusterRequest {
+            nodes_only: true,
+            ..GetClusterRequest::default()
+        };
+        let get = |mut client: Client, request| async move { client.get_cluster(request).await };
+        Ok(self
+            .call(request, get)
+            .await?
+            .engine_without(feature)
+            .map(str::to_owned))
+    }
+
     /// The volume of this name.
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, Status> {
         let request = GetVolumeRequest { name: name.to_owned() };
@@ -123,8 +138,7 @@ impl Engines {
         .await
     }
 
-    /// Gives a volume those of these labels that it lacks; an empty value removes one. Engines of an earlier release keep none, and
-    /// volumes work without.
+    /// Gives a volume those of these labels that it lacks; an empty value removes one.
     pub(crate) async fn label(&self, volume: &Volume, labels: &[(&str, String)]) -> Result<(), Status> {
         let differs = |(key, value): &&(&str, String)| volume.labels.get(*key).map_or("", String::as_str) != value;
         let labels: HashMap<String, String> = labels
@@ -141,10 +155,7 @@ impl Engines {
             strict_spread: None,
         };
         let update = |mut client: Client, request| async move { client.update_volume(request).await };
-        match self.call(request, update).await {
-            Err(status) if !is_of_earlier_release(&status) => Err(status),
-            _ => Ok(()),
-        }
+        self.call(request, update).await.map(drop)
     }
 
     async fn connect(&self, address: &str) -> Result<Client, String> {
@@ -175,11 +186,6 @@ impl Engines {
             Err(_) => Err(format!("no connection within {CONNECT_TIME_MAX:?}")),
         }
     }
-}
-
-/// Whether a call was refused because an engine does not know it. Such a one allows it to administrators only.
-pub(crate) fn is_of_earlier_release(status: &Status) -> bool {
-    matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
 }
 
 /// The innermost cause: the outer ones only say "transport error".

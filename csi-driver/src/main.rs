@@ -13,6 +13,7 @@ mod attach;
 mod btrfs;
 mod calls;
 mod capability;
+mod compat;
 mod condition;
 mod controller;
 mod crash;

@@ -2,7 +2,7 @@
 //! through any engine.
 //!
 //! While a relevant engine runs a release without failure votes and drain approvals, there is no [`Health`]. Callers then decide as that
-//! release's operator did, in a module called `legacy` or a function called `earlier`.
+//! release's operator did, with [`crate::compat`].
 
 use std::pin::pin;
 use std::sync::PoisonError;
@@ -12,7 +12,7 @@ use cairn_api::control::{self as api, Drain, Health, NodeHealth};
 use cairn_api::labels::EVICTING_HOLDER;
 use cairn_client::{Engines, Failure, Kind, joining};
 use futures::future::{Either, select_ok};
-use tonic::{Code, Response};
+use tonic::Response;
 
 use crate::context::Context;
 use crate::engines::EnginePod;
@@ -88,10 +88,7 @@ async fn ask_one(context: &Context, address: String, after: Duration) -> Result<
         .await;
     match answer {
         Ok(health) => Ok((address, Some(health.into_inner()))),
-        // An engine allows calls that it does not know to administrators only.
-        Err(failure) if matches!(failure.code, Some(Code::Unimplemented | Code::PermissionDenied)) => {
-            Ok((address, None))
-        }
+        Err(failure) if crate::compat::lacks_health(&failure) => Ok((address, None)),
         Err(failure) => Err(failure),
     }
 }

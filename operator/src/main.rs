@@ -14,7 +14,7 @@
 //! | [`drain`] | blocks a drain while volumes need the node, and has replicas rebuilt once it is gone |
 //! | [`volume`] | reports and expands volumes, and marks orphans |
 //! | [`health`] | asks the engines which nodes are unreachable, and which have drain approval |
-//! | [`quorums`] | checks quorums for engines of an earlier release, which give no approvals |
+//! | [`compat`] | decides for engines of an earlier release, which neither vote nor give approvals |
 #![forbid(unsafe_code)]
 
 mod affinity;
@@ -30,6 +30,7 @@ mod certificate_renewal;
 mod changed_blocks;
 mod claims;
 mod cluster;
+mod compat;
 mod conditions;
 mod context;
 mod crds;
@@ -51,7 +52,6 @@ mod owners;
 mod pki;
 mod pods;
 mod pool;
-mod quorums;
 mod quota;
 mod revert;
 mod run;

@@ -1,6 +1,7 @@
 //! `cairn cluster …`.
 
 use cairn_api::control;
+use cairn_api::reason::Reason;
 use cairn_client::joining;
 use tonic::Response;
 
@@ -20,7 +21,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
     };
     let doing = format!("node '{node}' cannot be removed");
     if !args.force {
-        super::earlier::check_removal(context, &node, &doing).await?;
+        crate::compat::check_removal(context, &node, &doing).await?;
     }
     let removed = context
         .engines
@@ -28,7 +29,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
             client.remove_node(request.clone()).await.map(Response::into_inner)
         })
         .await
-        .map_err(|error| match error.what.contains("--force") {
+        .map_err(|error| match error.reason == Some(Reason::NeedsForce) {
             true => CliError {
                 kind: Kind::Refused,
                 ..error

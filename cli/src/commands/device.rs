@@ -92,7 +92,7 @@ pub(crate) async fn change_pool(context: &Context, args: &MoveDiskArgs) -> Resul
         ..control::AddDiskRequest::default()
     };
     let engine: Engine = find(context, &node).await?;
-    super::earlier::check_pool_change(context, &engine.address, &doing).await?;
+    crate::compat::check_pool_change(context, &engine.address, &doing).await?;
     send(context, &engine, &doing, request).await
 }
 

@@ -9,7 +9,6 @@ pub(crate) mod cluster;
 pub(crate) mod device;
 pub(crate) mod disk;
 pub(crate) mod disk_removal;
-mod earlier;
 pub(crate) mod init;
 pub(crate) mod iscsi;
 pub(crate) mod key;

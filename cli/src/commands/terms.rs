@@ -1,6 +1,7 @@
 //! `cairn volume set`, and the same flags of `cairn volume create`.
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 
 use crate::args::{SetArgs, TermsFlags};
 use crate::context::Context;
@@ -36,17 +37,9 @@ pub(super) async fn of_creation(context: &Context, flags: &TermsFlags) -> Result
     if terms(flags) == api::VolumeTerms::default() {
         return Ok(None);
     }
-    // An engine of an earlier release would ignore them. This call is refused until there is none.
-    match request(
-        context,
-        "cannot give a volume a tenant, zones or a policy",
-        api::SetTermsRequest::default(),
-    )
-    .await
-    {
-        Err(error) if error.kind != Kind::NotFound => Err(error),
-        _ => Ok(Some(terms(flags))),
-    }
+    let doing: &str = "cannot give a volume a tenant, zones or a policy";
+    context.require(Feature::Tenancy, doing).await?;
+    Ok(Some(terms(flags)))
 }
 
 pub(crate) async fn set(

@@ -1,6 +1,8 @@
 //! `cairn volume …`: requests a change, then waits until it has taken effect.
 
 use cairn_api::control::{self, VolumeState};
+use cairn_api::features::Feature;
+use cairn_api::reason::Reason;
 use cairn_client::Pauses;
 use tonic::Response;
 
@@ -38,8 +40,9 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
         terms: super::terms::of_creation(context, &args.terms).await?,
     };
     if request.strict_spread {
-        // An engine of an earlier release would pass over the wish; this question it refuses.
-        super::node::health(context, "cannot spread a volume strictly").await?;
+        context
+            .require(Feature::Drains, "cannot spread a volume strictly")
+            .await?;
     }
     let created = request_volume(context, &request).await?;
     let volume = if args.no_wait {
@@ -305,7 +308,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         .await;
     let until_unix_s: u64 = match deleted {
         Ok(reply) => reply.get_ref().binned_until_unix_s,
-        Err(error) if error.what.contains("--snapshots") => {
+        Err(error) if error.reason == Some(Reason::HasSnapshots) => {
             return Err(CliError {
                 kind: Kind::Refused,
                 ..error
@@ -373,7 +376,11 @@ async fn explain(context: &Context, error: CliError, name: &str, forced: bool, r
         return list_volumes_remedy(error);
     }
     // The engine may have named the way out already.
-    let remedy = if error.what.contains("--force") { "" } else { remedy };
+    let remedy = if error.reason == Some(Reason::NeedsForce) {
+        ""
+    } else {
+        remedy
+    };
     CliError {
         kind: Kind::Refused,
         ..error.with_remedy(remedy)

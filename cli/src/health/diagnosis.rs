@@ -1,13 +1,14 @@
 //! Derives a cluster's problems, as [the problem catalogue](cairn_client::problems) defines them, from its state. It does no I/O.
 
 use cairn_api::client::STANDBY;
+use cairn_api::control::DiskCondition;
 use cairn_api::control::{DiskActivity, EngineActivity};
 use cairn_api::labels::{COPY_LEASE, COPY_LEASE_OVER};
 use cairn_api::units::ByteSize;
 use cairn_client::problems;
 
 use crate::health::look::ClusterState;
-use crate::views::{DiskView, NodeView, ProblemView, VolumeView, count, span};
+use crate::views::{DiskStatus, DiskView, NodeView, ProblemView, VolumeView, count, span};
 
 const DAY_S: u64 = 86_400;
 /// These three are those of the alerts.
@@ -213,19 +214,21 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
     let percent: u64 = disk.used_percent().unwrap_or(0);
     let full_in: Option<u64> = activity.and_then(|it| full_in_s(disk.free_bytes?, it.growth_bytes_per_s?));
     let regions: &str = disk.fullest_regions.as_deref().unwrap_or_default();
-    match disk.state.as_str() {
-        state @ ("ok, full" | "ok, nearly full") if !regions.is_empty() => add(
+    match disk.status {
+        status if !regions.is_empty() && status.shortage().is_some() => add(
             "DiskNearlyFull",
             &format!(
                 "is {} {regions}; a volume's data must fit in one region",
-                state.trim_start_matches("ok, ")
+                status.shortage().unwrap_or_default()
             ),
         ),
-        "missing" => add("DiskFailed", "is missing"),
-        state if state.starts_with("failed") => add("DiskFailed", &format!("has {state}")),
-        state if state.starts_with("unresponsive") => add("DiskFailed", &format!("is {state}")),
-        "ok, full" => add("DiskNearlyFull", "is full, and refuses writes that need free space"),
-        "ok, nearly full" => add("DiskNearlyFull", &format!("is {percent} % full")),
+        DiskStatus::Missing => add("DiskFailed", "is missing"),
+        DiskStatus::Reported(DiskCondition::Failed) => add("DiskFailed", &format!("has {}", disk.state)),
+        DiskStatus::Reported(DiskCondition::Unresponsive) => add("DiskFailed", &format!("is {}", disk.state)),
+        DiskStatus::Reported(DiskCondition::Full) => {
+            add("DiskNearlyFull", "is full, and refuses writes that need free space");
+        }
+        DiskStatus::Reported(DiskCondition::NearlyFull) => add("DiskNearlyFull", &format!("is {percent} % full")),
         _ => {
             if let Some(seconds) = full_in.filter(|seconds| *seconds < FULL_WITHIN_S && percent > FULL_FROM_PERCENT) {
                 add("DiskFullSoon", &format!("will be full in about {}", span(seconds)));

@@ -1,6 +1,6 @@
 //! Disks, as engines see them and as their superblocks say.
 
-use cairn_api::control;
+use cairn_api::control::{self, DiskCondition};
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
@@ -31,6 +31,9 @@ pub struct DiskView {
     /// `ok`, `ok, filling up`, `ok, nearly full`, `ok, full`, `recovering`, `failed: <why>`, `missing` if its node does not have it now, `removed` once it is replaced, or
     /// `unknown` while the node does not answer.
     pub state: String,
+    /// The same for decisions.
+    #[serde(skip)]
+    pub status: DiskStatus,
     /// Replicas on it; absent while the node does not answer.
     pub replicas: Option<u32>,
     /// The pool whose volumes are placed on it; absent if the engine does not know pools.
@@ -49,6 +52,30 @@ pub struct DiskView {
     /// Its health, while it serves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<DiskHealthView>,
+}
+
+/// What the cluster knows of a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskStatus {
+    /// Its engine has reported this.
+    Reported(DiskCondition),
+    /// Its engine does not answer.
+    Unknown,
+    /// Its engine answers, and does not have it.
+    Missing,
+    /// It was replaced or removed.
+    Removed,
+}
+
+impl DiskStatus {
+    /// How full the disk is, if writes to it wait for garbage collection.
+    pub(crate) const fn shortage(self) -> Option<&'static str> {
+        match self {
+            Self::Reported(DiskCondition::NearlyFull) => Some("nearly full"),
+            Self::Reported(DiskCondition::Full) => Some("full"),
+            _ => None,
+        }
+    }
 }
 
 /// What takes a disk's place, and how far that is.
@@ -73,7 +100,14 @@ pub(crate) fn is_gateway(disk: &control::Disk) -> bool {
 impl DiskView {
     /// From the API's answer; `live` if the node itself said it.
     pub fn new(disk: &control::Disk, node: &str, live: bool) -> Self {
+        let condition: DiskCondition = disk.condition();
+        let is_crowded: bool = condition.serves() && condition != DiskCondition::Ok;
         Self {
+            status: if live {
+                DiskStatus::Reported(condition)
+            } else {
+                DiskStatus::Unknown
+            },
             node: node.to_owned(),
             path: disk.path.clone(),
             disk_id: disk.disk_id.clone(),
@@ -91,7 +125,7 @@ impl DiskView {
             leaving: false,
             health: disk.health.as_ref().filter(|_| live).map(DiskHealthView::new),
             grown_to_bytes: Some(disk.grown_to_bytes).filter(|bytes| *bytes > 0),
-            fullest_regions: (disk.regions > 1 && disk.state.starts_with("ok, ")).then(|| {
+            fullest_regions: (disk.regions > 1 && is_crowded).then(|| {
                 let with: &str = match disk.crowded_volumes.len() {
                     0 => "",
                     1 => ", with volume ",
@@ -111,6 +145,7 @@ impl DiskView {
     pub fn missing(disk: &control::Disk, node: &str) -> Self {
         Self {
             state: "missing".to_owned(),
+            status: DiskStatus::Missing,
             ..Self::new(disk, node, false)
         }
     }
@@ -124,6 +159,7 @@ impl DiskView {
         if let Some(replacement) = replacement {
             if replacement.done {
                 "removed".clone_into(&mut self.state);
+                self.status = DiskStatus::Removed;
             }
             self.given_up = Some(GivenUpView {
                 replaced_by: replacement.new_disk_id.clone(),

@@ -51,7 +51,9 @@ pub use copy::{CopyListView, ReleasedView};
 pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolView};
 pub use diff::{ChangedExtentView, SnapshotDiffView};
 pub(crate) use disk::is_gateway;
-pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
+pub use disk::{
+    ClearedView, DiskListView, DiskStatus, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView,
+};
 pub use disk_health::{DiskHealthView, NvmeView};
 pub use disk_removal::DiskRemovalView;
 pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};

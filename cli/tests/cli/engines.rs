@@ -7,6 +7,7 @@ use crate::fake::{Fake, State};
 /// A node as it tells of itself before it has a cluster.
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
+        reported_condition: 0,
         bin_bytes: 0,
         regions_in_state: 0,
         crowded_volumes: Vec::new(),

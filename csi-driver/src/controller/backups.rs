@@ -11,6 +11,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
+use cairn_api::reason::Reason;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
@@ -42,10 +43,9 @@ fn status(error: &Error) -> Status {
     let code: Code = match error {
         Error::NotFound(_) => Code::NotFound,
         Error::Invalid(_) => Code::InvalidArgument,
-        Error::Locked(_) => Code::FailedPrecondition,
-        Error::Failed(text) if cairn_api::quota::is_exceeded(text) => Code::FailedPrecondition,
+        Error::Locked(_) | Error::Refused(Reason::QuotaExceeded, _) => Code::FailedPrecondition,
         Error::Damaged { .. } => Code::DataLoss,
-        Error::Conflict(_) | Error::Unavailable(_) | Error::Failed(_) => Code::Unavailable,
+        Error::Conflict(_) | Error::Unavailable(_) | Error::Refused(..) | Error::Failed(_) => Code::Unavailable,
     };
     Status::new(code, error.to_string())
 }

@@ -5,7 +5,8 @@ use tonic::Status;
 
 use super::parameters::{BANDWIDTH_RATE, IOPS_RATE, POOL, Parameters, REPLICAS, SPREAD};
 use super::{ControllerService, required};
-use crate::engine::{Client, is_of_earlier_release};
+use crate::compat::after_upgrade;
+use crate::engine::Client;
 use crate::protocol::csi;
 use crate::sector;
 
@@ -116,15 +117,4 @@ impl ControllerService {
         }
         Ok(())
     }
-}
-
-/// Has the sidecars ask again for what the engines can do once all are upgraded.
-fn after_upgrade(status: Status) -> Status {
-    if !is_of_earlier_release(&status) {
-        return status;
-    }
-    Status::unavailable(format!(
-        "this waits until all engines are upgraded: {}",
-        status.message()
-    ))
 }

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::limits::{BIN_S_MAX, BURST_MS_DEFAULT, BYTES_PER_S_RANGE, IOPS_RANGE, VolumeLimits};
 use cairn_api::units::{ByteSize, parse_time};
-use tonic::Code;
 use tonic::Status;
 
 use crate::engine::Engines;
@@ -447,16 +447,10 @@ impl Parameters {
             ..Default::default()
         };
         if self.terms != plain
-            && let Err(status) = engines
-                .call(api::SetTermsRequest::default(), |mut client, request| async move {
-                    client.set_terms(request).await
-                })
-                .await
-            && status.code() != Code::NotFound
+            && let Some(engine) = engines.engine_without(Feature::Tenancy).await?
         {
             return Err(Status::unavailable(format!(
-                "zones, locality \"follow\" and cold data need all engines upgraded and answering: {}",
-                status.message()
+                "zones, locality \"follow\" and cold data wait until engine '{engine}' is upgraded"
             )));
         }
         Ok(Some(self.terms.clone()).filter(|terms| *terms != api::VolumeTerms::default()))

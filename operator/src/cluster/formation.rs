@@ -109,7 +109,7 @@ fn grow(outside: &[&(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> For
 
 fn has_disk(node: &NodeInfo) -> bool {
     let mut disks = node.disks.iter().filter(|disk| takes_volumes(disk));
-    disks.any(|disk| !disk.disk_id.is_empty() && !disk.state.starts_with("failed"))
+    disks.any(|disk| !disk.disk_id.is_empty() && !disk.has_failed())
 }
 
 #[cfg(test)]

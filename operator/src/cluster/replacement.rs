@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use cairn_api::control::{ClusterStatus, Health};
 
 use super::dereference::ObservedCluster;
+use crate::compat::quorums;
 use crate::engines::EnginePod;
 use crate::health::{self, Holder};
-use crate::quorums;
 
 /// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,10 +17,11 @@ use serde_json::Value;
 use super::dereference::ObservedCluster;
 use super::replacement::Replacement;
 use super::{canary, relay};
+use crate::budgets;
+use crate::compat::quorums;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod, TEMPLATE_ANNOTATION};
 use crate::health::{self, Heard, Holder};
-use crate::{budgets, quorums};
 
 /// How long the cache may take to show a deletion, just after it was found current.
 const CACHE_LAG_MAX: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
-//! | [`permits`], or [`legacy`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
+//! | [`permits`], or [`compat`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
 //! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
 //! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
 //! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |
@@ -16,10 +16,10 @@
 //! A PodDisruptionBudget blocks only clients that use the eviction API: `kubectl drain`, the autoscaler, managed upgrades. It is no
 //! guarantee, because some of them time out after an hour. A node that is removed regardless is handled like any other loss.
 
+mod compat;
 mod detector;
 mod domains;
 mod idle;
-mod legacy;
 mod locations;
 mod losses;
 mod observe;
@@ -114,7 +114,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
             memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
             permits::ask(context, &seen.heard, health, &seen.nodes, &memory.turns).await
         }
-        (None, Some(cluster)) => legacy::decide(cluster, &seen.nodes),
+        (None, Some(cluster)) => compat::decide(cluster, &seen.nodes),
         (None, None) => return Ok(()),
     };
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());

@@ -10,7 +10,6 @@
 mod carry;
 mod decide;
 mod leases;
-mod legacy;
 mod taint;
 mod users;
 mod watch;

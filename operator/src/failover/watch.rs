@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::decide::NodeView;
 use super::leases::Leases;
-use super::legacy;
 use super::taint::is_fenced;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
@@ -71,7 +70,7 @@ impl Watch {
                 let there = health.nodes.iter().filter(|node| !node.gone);
                 there.map(|node| (node.name.clone(), node.silent_ms > 0)).collect()
             }
-            None => legacy::silences(context, &heard.engines, self.is_calm()).await,
+            None => crate::compat::silences::silences(context, &heard.engines, self.is_calm()).await,
         };
         let now = Instant::now();
         let since = silences.into_iter().map(|(name, is_silent)| {

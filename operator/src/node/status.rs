@@ -2,7 +2,7 @@
 
 use std::iter::repeat;
 
-use cairn_api::control::{Device, Disk, NodeState};
+use cairn_api::control::{Device, Disk, DiskCondition, NodeState};
 use cairn_api::units::ByteSize;
 
 use super::ObservedNode;
@@ -32,12 +32,8 @@ pub(super) fn status(
             .filter(|disk| takes_volumes(disk))
             .map(disk)
             .collect();
-        status.disks_ready = count(
-            status
-                .disks
-                .iter()
-                .filter(|disk| !disk.removed && disk.state.starts_with("ok")),
-        );
+        let ready = engine.disks.iter().filter(|disk| takes_volumes(disk) && !disk.removed);
+        status.disks_ready = count(ready.filter(|disk| disk.condition().serves()));
     } else {
         status.disks_ready = 0;
     }
@@ -79,14 +75,18 @@ fn serving(seen: &ObservedNode) -> Finding {
         Ok(engine) => engine,
         Err(silence) => return Finding::new(about, State::Underway, StorageNodeStatus::SILENT, silence.clone()),
     };
-    if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("failed")) {
+    if let Some(disk) = engine.disks.iter().find(|disk| disk.has_failed()) {
         let message = format!(
             "disk {} {}: its replicas are rebuilt on other disks. If none has space, add one, or name it with `cairn disk replace {} NEW`",
             disk.path, disk.state, disk.disk_id
         );
         return Finding::new(about, State::Bad, "DiskFailed", message);
     }
-    if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("unresponsive")) {
+    if let Some(disk) = engine
+        .disks
+        .iter()
+        .find(|disk| disk.condition() == DiskCondition::Unresponsive)
+    {
         let message: String = format!(
             "disk {} is unresponsive: its replicas are rebuilt on other disks unless it recovers",
             disk.path

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use cairn_api::compat::is_unsupported;
 use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
 use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
 use cairn_api::reserved::ASLEEP;
@@ -48,7 +49,7 @@ pub(super) async fn note(
         .and(adopt(context, heard, volume, namespace).await)
     {
         // During an upgrade.
-        Err(failure) if failure.code == Some(tonic::Code::Unimplemented) => Ok(()),
+        Err(failure) if failure.code.is_some_and(is_unsupported) => Ok(()),
         result => Ok(result?),
     }
 }

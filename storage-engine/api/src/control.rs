@@ -26,6 +26,39 @@ impl Volume {
     }
 }
 
+impl Disk {
+    /// Its condition, whichever release has reported it.
+    pub fn condition(&self) -> DiskCondition {
+        match self.reported_condition() {
+            DiskCondition::Unspecified => crate::compat::condition_by_wording(&self.state),
+            reported => reported,
+        }
+    }
+
+    /// Whether it has failed for good. One that is unresponsive may recover.
+    pub fn has_failed(&self) -> bool {
+        self.condition() == DiskCondition::Failed
+    }
+}
+
+impl DiskCondition {
+    /// Whether the disk serves, however full it is.
+    pub const fn serves(self) -> bool {
+        matches!(self, Self::Ok | Self::FillingUp | Self::NearlyFull | Self::Full)
+    }
+}
+
+impl ClusterStatus {
+    /// The name of an engine that lacks a feature, if any does. One that does not answer counts with its last known version.
+    pub fn engine_without(&self, feature: crate::features::Feature) -> Option<&str> {
+        self.nodes.iter().filter(|node| !node.gone).find_map(|node| {
+            let spec: &NodeSpec = node.spec.as_ref()?;
+            let rules: u32 = node.info.as_ref().map_or(spec.rules, |info| info.rules);
+            (!feature.is_in(rules)).then_some(spec.name.as_str())
+        })
+    }
+}
+
 impl From<crate::directory::Amount> for SpaceAmount {
     fn from(amount: crate::directory::Amount) -> Self {
         let amount: space_amount::Amount = match amount {

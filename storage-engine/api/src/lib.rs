@@ -6,8 +6,11 @@ pub mod block;
 pub mod claims;
 pub mod client;
 #[cfg(feature = "grpc")]
+pub mod compat;
+#[cfg(feature = "grpc")]
 pub mod control;
 pub mod directory;
+pub mod features;
 pub mod freeze;
 pub mod history;
 pub mod ids;
@@ -15,6 +18,7 @@ pub mod iscsi;
 pub mod labels;
 pub mod limits;
 pub mod quota;
+pub mod reason;
 pub mod reserved;
 pub mod units;
 pub mod volume_device;

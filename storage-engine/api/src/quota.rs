@@ -27,8 +27,6 @@ pub const RESOURCES: [&str; 7] = [
     BANDWIDTH,
 ];
 
-const REACHED: &str = "' has reached its quota for ";
-
 /// Size times replicas, in one pool.
 pub fn capacity_in(pool: &str) -> String {
     format!("{CAPACITY}/{pool}")
@@ -54,15 +52,10 @@ pub fn exceeded(tenant: &str, resource: &str, used: u64, requested: Option<u64>,
         .map(|more| format!(", requested {}", amount(resource, more)))
         .unwrap_or_default();
     format!(
-        "tenant '{tenant}{REACHED}{resource} (used {}{requested}, limit {}): release some, or have the quota raised",
+        "tenant '{tenant}' has reached its quota for {resource} (used {}{requested}, limit {}): release some, or have the quota raised",
         amount(resource, used),
         amount(resource, limit)
     )
-}
-
-/// Whether a message is or quotes such a refusal. Its status code is also that of overload, after which a request may have had effects.
-pub fn is_exceeded(message: &str) -> bool {
-    message.contains(REACHED)
 }
 
 /// Names the first of these resources that is of none of the pools.

@@ -40,6 +40,9 @@ pub enum Refusal {
     /// Not in this state.
     #[error("{0}")]
     Precondition(String),
+    /// The volume has snapshots, and the command does not say what becomes of them.
+    #[error("{0}")]
+    HasSnapshots(String),
     /// It would exceed a quota.
     #[error("{0}")]
     Quota(String),

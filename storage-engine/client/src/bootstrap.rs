@@ -297,7 +297,7 @@ fn refuse_other_name(name: Option<&str>, known: &KnownCluster) -> Result<(), Fai
 }
 
 fn is_claimable(disk: &control::Disk) -> bool {
-    !disk.disk_id.is_empty() && !disk.state.starts_with("failed")
+    !disk.disk_id.is_empty() && !disk.has_failed()
 }
 
 fn refuse_diskless(answer: &Answer) -> Result<(), Failure> {

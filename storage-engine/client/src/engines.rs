@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
-use cairn_tls::{Connector, Credentials};
+use cairn_tls::{Connector, Credentials, Rejection};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -400,22 +400,19 @@ const NOT_NOW_REMEDY: &str =
 
 /// What an engine says, in lower case, whose clock is not within the time of the own certificate.
 const EXPIRED: &str = "certificateexpired";
-/// What is said of another's certificate that does not hold by the clock here.
-const UNTIMELY: &str = "this machine's clock says";
 
-/// What to answer where a connection ended because one side does not know the other. TLS says so in words only.
-fn stranger(address: &str, connector: &Connector, error: &dyn Error) -> Option<Status> {
+/// What to answer where a connection ended because one side does not know the other. A peer's alert comes in words only.
+fn stranger(address: &str, connector: &Connector, error: &(dyn Error + 'static)) -> Option<Status> {
     let cause = root_cause(error);
     let reason = if let Some((_, alert)) = cause.split_once("fatal alert: ") {
         let dates = connector.own_dates().filter(|_| alert == EXPIRED);
         let reason = dates.unwrap_or_else(|| alert.to_owned());
         format!("the engine at {address} does not accept this certificate ({reason})")
-    } else if cause.contains(UNTIMELY) {
-        format!("the certificate of the engine at {address} is not valid now ({cause})")
-    } else if cause.contains("invalid peer certificate") || cause.contains("not an engine of cluster") {
-        format!("the server at {address} is not an engine of this cluster ({cause})")
     } else {
-        return None;
+        match Rejection::of(error)? {
+            Rejection::Untimely => format!("the certificate of the engine at {address} is not valid now ({cause})"),
+            Rejection::Stranger => format!("the server at {address} is not an engine of this cluster ({cause})"),
+        }
     };
     Some(Status::unauthenticated(reason))
 }
@@ -480,8 +477,6 @@ mod tests {
         assert!(refused.message().contains("(it is valid from 2"), "{refused}");
         let unknown = say("received fatal alert: UnknownCA").unwrap();
         assert!(unknown.message().ends_with("(unknownca)"), "{unknown}");
-        let theirs = say("invalid peer certificate: it was valid until 1, and this machine's clock says 2").unwrap();
-        assert!(theirs.message().contains("is not valid now"), "{theirs}");
         assert!(say("connection refused").is_none());
     }
 

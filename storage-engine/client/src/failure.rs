@@ -1,5 +1,7 @@
 //! The error of a failed request to the engines: what happened, and what to do about it.
 
+use cairn_api::compat::is_unsupported;
+use cairn_api::reason::Reason;
 use tonic::{Code, Status};
 
 /// Kinds of failure.
@@ -48,6 +50,8 @@ pub struct Failure {
     pub remedy: String,
     /// What the engine answered, if it was an engine that refused.
     pub code: Option<Code>,
+    /// The typed reason of that refusal, if it has one.
+    pub reason: Option<Reason>,
 }
 
 /// The process's exit code for each kind of failure: scripts can rely on it.
@@ -79,6 +83,7 @@ impl Failure {
             what: what.into(),
             remedy: remedy.into(),
             code: None,
+            reason: None,
         }
     }
 
@@ -98,12 +103,13 @@ impl Failure {
             Code::Unauthenticated => {
                 "log in: `cairn login NAME --token TOKEN`; `cairn authority token ROLE/NAME` on an engine's machine makes one"
             }
-            Code::Unimplemented => "the engine is older than this command: upgrade it",
+            code if is_unsupported(code) => "the engine is older than this command: upgrade it",
             Code::Internal | Code::Unknown | Code::DataLoss => "the engine's log says more",
             _ => "",
         };
         Self {
             code: Some(status.code()),
+            reason: Reason::of(status),
             ..Self::new(Kind::of_code(status.code()), format!("{doing}: {message}"), remedy)
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::control::{Disk, Replacement};
+use cairn_api::control::{Disk, DiskCondition, Replacement};
 use cairn_api::ids::DiskId;
 
 /// The id of the disk that this is a region of.
@@ -13,10 +13,15 @@ pub fn whole(id: &str) -> String {
 
 /// Sums up the regions of each disk. It is in the state of its worst one: a volume cannot use the room of another.
 pub fn disks(regions: &[Disk]) -> Vec<Disk> {
-    let rank = |disk: &Disk| {
-        ["recovering", "ok, full", "ok, nearly full", "ok, filling up", "ok"]
-            .iter()
-            .position(|state| *state == disk.state)
+    let rank = |disk: &Disk| match disk.condition() {
+        DiskCondition::Failed | DiskCondition::Unresponsive | DiskCondition::Unclaimed | DiskCondition::Unspecified => {
+            0
+        }
+        DiskCondition::Recovering => 1,
+        DiskCondition::Full => 2,
+        DiskCondition::NearlyFull => 3,
+        DiskCondition::FillingUp => 4,
+        DiskCondition::Ok => 5,
     };
     let mut disks: Vec<Disk> = Vec::new();
     for region in regions {
@@ -43,9 +48,10 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
         disk.removed &= region.removed;
         if rank(region) < rank(disk) {
             disk.state.clone_from(&region.state);
+            disk.reported_condition = region.reported_condition;
             (disk.regions_in_state, disk.crowded_volumes) = (0, Vec::new());
         }
-        if region.state == disk.state {
+        if region.condition() == disk.condition() {
             disk.regions_in_state += 1;
             disk.crowded_volumes.extend_from_slice(&region.crowded_volumes);
         }

@@ -11,6 +11,11 @@ use crate::credentials::{Current, time_of};
 /// What to do about it.
 const REMEDY: &str = "set the clock that is wrong, or renew the certificate";
 
+/// The other side's certificate is expired or not yet valid by this machine's clock. The text has the dates.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Untimely(String);
+
 /// An error of a handshake, with dates if the other side's certificate does not hold by the clock here.
 pub(crate) fn dated(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
@@ -24,7 +29,7 @@ pub(crate) fn dated(error: io::Error) -> io::Error {
     };
     let [end, now] = [end, now].map(|time| time_of(i64::try_from(time.as_secs()).unwrap_or(i64::MAX)));
     let text = format!("invalid peer certificate: it {holds} {end}, and this machine's clock says {now}: {REMEDY}");
-    io::Error::new(error.kind(), text)
+    io::Error::new(error.kind(), Untimely(text))
 }
 
 /// When the own certificate holds, for who hears that it does not.

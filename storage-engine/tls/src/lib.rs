@@ -17,6 +17,8 @@ mod enrol;
 mod identity;
 pub mod pem;
 #[cfg(feature = "connections")]
+mod rejection;
+#[cfg(feature = "connections")]
 mod request;
 #[cfg(feature = "connections")]
 mod watched;
@@ -33,6 +35,8 @@ pub use dial::Connector;
 pub use enrol::{DAYS, Enrolled, Issuer, JoinToken, NoToken};
 #[cfg(feature = "connections")]
 pub use identity::{Identity, IdentityError, Role};
+#[cfg(feature = "connections")]
+pub use rejection::Rejection;
 #[cfg(feature = "connections")]
 pub use request::{PublicKey, is_issued_by, is_valid_now, new_key, public_half};
 #[cfg(feature = "connections")]

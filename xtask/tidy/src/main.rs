@@ -7,6 +7,7 @@
 //! | [`banned`] | a core without clock, thread, socket or file |
 //! | [`direction`] | imports that point one way |
 //! | [`modules`] | a core whose modules stand in an order |
+//! | [`messages`] | decisions by typed reasons, and not by wording |
 //! | [`words`] | nothing left for later |
 //! | [`skips`] | tests that cannot pass by returning early |
 //! | [`assertions`] | no assertion that never runs |
@@ -26,6 +27,7 @@ mod dialect;
 mod direction;
 mod headers;
 mod lengths;
+mod messages;
 mod modules;
 mod pages;
 mod prose;
@@ -69,12 +71,13 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [Rule; 14] = [
+const RULES: [Rule; 15] = [
     lengths::check,
     safety::check,
     banned::check,
     direction::check,
     modules::check,
+    messages::check,
     words::check,
     skips::check,
     assertions::check,

@@ -168,7 +168,7 @@ impl<'ast> Visit<'ast> for Names {
 }
 
 /// Whether an item is there for tests only.
-fn is_test_only(attributes: &[syn::Attribute]) -> bool {
+pub(super) fn is_test_only(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         let syn::Meta::List(list) = &attribute.meta else {
             return false;

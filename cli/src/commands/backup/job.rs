@@ -79,7 +79,7 @@ pub(super) fn told(error: Error) -> CliError {
         Error::Conflict(what) => (Kind::Conflict, what),
         Error::Locked(what) => (Kind::Refused, what),
         Error::Unavailable(what) => (Kind::Unavailable, what),
-        Error::Failed(what) => (Kind::Failed, what),
+        Error::Refused(_, what) | Error::Failed(what) => (Kind::Failed, what),
     };
     CliError::new(kind, what, "")
 }

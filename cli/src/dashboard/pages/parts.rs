@@ -1,12 +1,13 @@
 //! What several pages show: links, figures, states and commands.
 
+use cairn_api::control::DiskCondition;
 use cairn_api::control::Load;
 use cairn_api::units::ByteSize;
 use cairn_client::problems::Severity;
 use maud::{Markup, html};
 
 use super::Scene;
-use crate::views::{DiskView, ProblemView, VolumeView};
+use crate::views::{DiskStatus, DiskView, ProblemView, VolumeView};
 
 /// Where there is nothing to say.
 pub(super) const NOTHING: &str = "–";
@@ -120,10 +121,15 @@ pub(super) fn health(volume: &VolumeView) -> Markup {
 pub(super) fn disk_state(disk: &DiskView) -> Markup {
     let words: String = disk.state_words();
     let (word, why): (&str, &str) = words.split_once(": ").unwrap_or((&words, ""));
-    let tone: &str = match word {
-        "ok" => "good",
-        "ok, filling up" => "warning",
-        "ok, nearly full" | "ok, full" | "failed" | "unresponsive" | "missing" => "critical",
+    let tone: &str = match disk.status {
+        _ if disk.given_up.is_some() => "notice",
+        DiskStatus::Reported(DiskCondition::Ok) if disk.leaving => "notice",
+        DiskStatus::Reported(DiskCondition::Ok) => "good",
+        DiskStatus::Reported(DiskCondition::FillingUp) => "warning",
+        DiskStatus::Reported(
+            DiskCondition::NearlyFull | DiskCondition::Full | DiskCondition::Failed | DiskCondition::Unresponsive,
+        )
+        | DiskStatus::Missing => "critical",
         _ => "notice",
     };
     html! { (badge(tone, word.trim_start_matches("ok, "))) @if !why.is_empty() { small { (why) } } }
@@ -196,7 +202,7 @@ impl Scene<'_> {
         let nodes = self.look.cluster.nodes.iter().filter(|node| !node.gone);
         nodes
             .flat_map(|node| &node.disks)
-            .filter(|disk| disk.state != "removed")
+            .filter(|disk| disk.status != DiskStatus::Removed)
     }
 
     /// The mean of a disk's durable writes.

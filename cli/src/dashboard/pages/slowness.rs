@@ -41,15 +41,13 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
             format!("cairn volume limit {name} --iops none --bandwidth none"),
         ));
     }
-    for disk in scene
-        .disks()
-        .filter(|disk| disk.state == "ok, full" || disk.state == "ok, nearly full")
-    {
-        if volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id) {
+    for disk in scene.disks() {
+        if let Some(shortage) = disk.status.shortage()
+            && volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id)
+        {
             let sentence: String = format!(
-                "Its disk on node {} is {}: writes wait until garbage collection frees space.",
-                disk.node,
-                &disk.state["ok, ".len()..]
+                "Its disk on node {} is {shortage}: writes wait until garbage collection frees space.",
+                disk.node
             );
             causes.push((sentence, "cairn runbook DiskNearlyFull".to_owned()));
         }

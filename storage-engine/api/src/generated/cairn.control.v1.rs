@@ -116,6 +116,9 @@ pub struct Disk {
     /// it was replaced or removed, and the cluster never uses it again
     #[prost(bool, tag = "79")]
     pub removed: bool,
+    /// `state` for programs; unspecified from earlier releases
+    #[prost(enumeration = "DiskCondition", tag = "80")]
+    pub reported_condition: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2895,6 +2898,59 @@ impl NodeState {
             "NODE_STATE_RECOVERING" => Some(Self::Recovering),
             "NODE_STATE_READY" => Some(Self::Ready),
             "NODE_STATE_DRAINING" => Some(Self::Draining),
+            _ => None,
+        }
+    }
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiskCondition {
+    Unspecified = 0,
+    /// formatted, and in no cluster yet
+    Unclaimed = 1,
+    /// it replays its log
+    Recovering = 2,
+    Ok = 3,
+    /// it serves, and is above the warning threshold
+    FillingUp = 4,
+    /// it serves, and is above the alarm threshold
+    NearlyFull = 5,
+    /// it serves, but refuses writes that need space
+    Full = 6,
+    Unresponsive = 7,
+    Failed = 8,
+}
+impl DiskCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DISK_CONDITION_UNSPECIFIED",
+            Self::Unclaimed => "DISK_CONDITION_UNCLAIMED",
+            Self::Recovering => "DISK_CONDITION_RECOVERING",
+            Self::Ok => "DISK_CONDITION_OK",
+            Self::FillingUp => "DISK_CONDITION_FILLING_UP",
+            Self::NearlyFull => "DISK_CONDITION_NEARLY_FULL",
+            Self::Full => "DISK_CONDITION_FULL",
+            Self::Unresponsive => "DISK_CONDITION_UNRESPONSIVE",
+            Self::Failed => "DISK_CONDITION_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISK_CONDITION_UNSPECIFIED" => Some(Self::Unspecified),
+            "DISK_CONDITION_UNCLAIMED" => Some(Self::Unclaimed),
+            "DISK_CONDITION_RECOVERING" => Some(Self::Recovering),
+            "DISK_CONDITION_OK" => Some(Self::Ok),
+            "DISK_CONDITION_FILLING_UP" => Some(Self::FillingUp),
+            "DISK_CONDITION_NEARLY_FULL" => Some(Self::NearlyFull),
+            "DISK_CONDITION_FULL" => Some(Self::Full),
+            "DISK_CONDITION_UNRESPONSIVE" => Some(Self::Unresponsive),
+            "DISK_CONDITION_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }

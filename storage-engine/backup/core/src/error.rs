@@ -1,5 +1,7 @@
 //! This crate's errors, with messages for users.
 
+use cairn_api::reason::Reason;
+
 /// With this crate's error.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -11,8 +13,8 @@ pub enum Error {
     Damaged {
         /// Which.
         key: String,
-        /// Such as "is missing".
-        how: &'static str,
+        /// What is wrong with it.
+        how: Damage,
     },
     /// What was named is not there.
     #[error("{0}")]
@@ -29,23 +31,49 @@ pub enum Error {
     /// Store or cluster do not answer; it may work later.
     #[error("{0}")]
     Unavailable(String),
+    /// The cluster refuses it, for a reason that a caller may act on.
+    #[error("{1}")]
+    Refused(Reason, String),
     /// Anything else.
     #[error("{0}")]
     Failed(String),
+}
+
+/// What is wrong with an object.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Damage {
+    /// The store does not have it.
+    #[error("is missing")]
+    Missing,
+    /// Its checksum does not match.
+    #[error("is corrupt: it was truncated or changed")]
+    Corrupt,
+    /// It is the top layer of a backup whose digest does not match.
+    #[error("describes other content than was backed up")]
+    WrongDigest,
+    /// The store has moved it to a cold tier.
+    #[error("is archived, and cannot be read until the store has brought it back")]
+    Archived,
+    /// The store has other bytes than were sent.
+    #[error("was changed on its way to the store")]
+    ChangedInTransit,
+    /// The store has lost it at once.
+    #[error("was acknowledged by the store, and is not there")]
+    Dropped,
 }
 
 impl Error {
     pub(crate) fn missing(key: &str) -> Self {
         Self::Damaged {
             key: key.to_owned(),
-            how: "is missing",
+            how: Damage::Missing,
         }
     }
 
     pub(crate) fn altered(key: &str) -> Self {
         Self::Damaged {
             key: key.to_owned(),
-            how: "is corrupt: it was truncated or changed",
+            how: Damage::Corrupt,
         }
     }
 

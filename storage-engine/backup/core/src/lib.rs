@@ -39,7 +39,7 @@ pub mod store;
 mod tests;
 
 pub use choice::{Candidate, Filter, Matches};
-pub use error::{Error, Result};
+pub use error::{Damage, Error, Result};
 pub use holds::Hold;
 pub use index::Index;
 pub use repository::{Listed, Repository};

@@ -9,15 +9,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::error::{Error, Result, if_intact};
+use crate::error::{Damage, Error, Result, if_intact};
 use crate::fetch::fetch;
 use crate::format::{BackupId, Extent, Generation, Id, Manifest, ObjectId};
 use crate::layers::read_part;
 use crate::repository::{Repository, folder};
 use crate::store::Object;
-
-/// What is wrong with the top layer of a backup whose digest does not match.
-pub(crate) const WRONG_DIGEST: &str = "describes other content than was backed up";
 
 pub(crate) fn note(key: &str) -> String {
     format!("damaged/{key}")
@@ -51,7 +48,7 @@ impl Repository {
             Error::Damaged { key, how } if ObjectId::parse(key).is_some() => {
                 self.check_presence()?;
                 match *how {
-                    WRONG_DIGEST => self.create_record(&note(key), &finder, None),
+                    Damage::WrongDigest => self.create_record(&note(key), &finder, None),
                     _ => self.store.create(&note(key), finder.to_string().into(), None).wait(),
                 }
                 .map(drop)
@@ -99,7 +96,7 @@ impl Repository {
         if if_intact(self.record::<Id>(&note(key)).wait())?.flatten().is_some() {
             return Err(Error::Damaged {
                 key: key.to_owned(),
-                how: WRONG_DIGEST,
+                how: Damage::WrongDigest,
             });
         }
         // Who may not delete it reads the object again next time.

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, Result};
+use crate::error::{Damage, Error, Result};
 use crate::fetch::fetch;
 use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Digest, Extent, Manifest, Run};
 use crate::layers::View;
-use crate::notes::WRONG_DIGEST;
 use crate::repository::Repository;
 
 /// What is fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB.
@@ -101,7 +100,10 @@ impl Repository {
             .layers
             .first()
             .map_or_else(|| id.manifest(), |layer| layer.first.layer());
-        Err(Error::Damaged { key, how: WRONG_DIGEST })
+        Err(Error::Damaged {
+            key,
+            how: Damage::WrongDigest,
+        })
     }
 
     fn explain(&self, id: &BackupId, error: Error) -> Error {

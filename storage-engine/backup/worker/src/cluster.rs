@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_backup_core::{Error, Result};
 use cairn_client::{Client, Engines, Failure, Kind};
 use tokio::runtime::Handle;
@@ -29,6 +30,9 @@ fn error_of(failure: Failure) -> Error {
     } else {
         format!("{}; {}", failure.what, failure.remedy)
     };
+    if let Some(reason) = failure.reason {
+        return Error::Refused(reason, what);
+    }
     match (failure.kind, failure.code) {
         // The second is a connection that broke during the call.
         (Kind::Unavailable, _) | (_, Some(Code::Unknown)) => Error::Unavailable(what),
@@ -44,16 +48,6 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NotFound(_)) => Ok(None),
         result => result.map(Some),
-    }
-}
-
-/// An empty answer in place of the refusal of an earlier release.
-pub(crate) fn if_known<T: Default>(
-    answer: std::result::Result<Response<T>, Status>,
-) -> std::result::Result<Response<T>, Status> {
-    match answer {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(T::default())),
-        answer => answer,
     }
 }
 
@@ -124,6 +118,18 @@ impl Cluster {
                 result => return result,
             }
         }
+    }
+
+    /// The name of an engine that lacks a feature, if any does.
+    pub(crate) fn engine_without(&self, feature: Feature) -> Result<Option<String>> {
+        let request: api::GetClusterRequest = api::GetClusterRequest {
+            nodes_only: true,
+            ..Default::default()
+        };
+        let status: api::ClusterStatus = self.call("cannot ask for the engines' releases", async |client| {
+            client.get_cluster(request).await
+        })?;
+        Ok(status.engine_without(feature).map(str::to_owned))
     }
 
     /// The volume of that name.

@@ -4,7 +4,7 @@
 //! Unless the caller sets a rate, the export is opened with `priority=background`, and read with the largest window, 4 MiB: the engines
 //! then pace the reads by what their clients feel.
 //!
-//! With a rate, or from an engine of a release without that priority, a disk's other clients queue behind all reads in flight. So the
+//! With a rate, a disk's other clients queue behind all reads in flight. So the
 //! window is small: 64 KiB, or the bandwidth-delay product if that is larger, as on a distant link. That product is the lowest observed
 //! latency times 128 MiB/s, or times the rate if that is higher.
 
@@ -72,32 +72,19 @@ impl Export {
         })
     }
 
-    /// A new connection to the export, at background priority if the engine has it and no rate is set.
+    /// A new connection to the export, at background priority unless a rate is set.
     fn open(&self, what: &str) -> Result<Connection> {
-        let enter = |name: &str| -> Result<io::Result<tunnel::Socket>> {
-            let mut stream: tunnel::Socket = self
-                .cluster
-                .call_once(what, async |client| connect(client).await.map(Response::new))?;
-            let entered: io::Result<()> = self.cluster.runtime.block_on(in_time(nbd::enter(&mut stream, name)));
-            Ok(entered.map(|()| stream))
+        let (name, bytes_per_s): (String, u64) = match self.bytes_per_s {
+            None => (format!("{},{BACKGROUND}", self.name), u64::MAX),
+            Some(rate) => (self.name.clone(), rate.max(RATE_MIN)),
         };
-        let unknown = |error: &io::Error| {
-            error
-                .to_string()
-                .contains(&format!("'{BACKGROUND}' after the volume's name"))
-        };
-        let paced: Option<io::Result<tunnel::Socket>> = match self.bytes_per_s {
-            None => Some(enter(&format!("{},{BACKGROUND}", self.name))?)
-                .filter(|entered| !entered.as_ref().is_err_and(unknown)),
-            Some(_) => None,
-        };
-        let (entered, bytes_per_s): (io::Result<tunnel::Socket>, u64) = match paced {
-            Some(entered) => (entered, u64::MAX),
-            None => (enter(&self.name)?, self.bytes_per_s.unwrap_or(0).max(RATE_MIN)),
-        };
+        let mut stream: tunnel::Socket = self
+            .cluster
+            .call_once(what, async |client| connect(client).await.map(Response::new))?;
+        let entered: io::Result<()> = self.cluster.runtime.block_on(in_time(nbd::enter(&mut stream, &name)));
         // Also if it is refused: nobody need wait for a snapshot that was deleted.
         self.cluster.confirm(&self.snapshot)?;
-        let stream: tunnel::Socket = entered.map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
+        entered.map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
         Ok(Connection {
             stream: BufReader::with_capacity(128 << 10, stream),
             quickest: None,

@@ -8,6 +8,7 @@
 mod adding;
 pub mod claims;
 mod cluster;
+mod compat;
 pub mod copy;
 mod create;
 mod export;

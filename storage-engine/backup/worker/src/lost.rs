@@ -7,9 +7,9 @@ use std::{panic, thread};
 use cairn_api::control as api;
 use cairn_backup_core::format::{BLOCK_BYTES, Lost};
 use cairn_backup_core::{Error, Result};
-use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
+use crate::compat::after_upgrade;
 
 /// Of one request, which is one entry of the volume's log.
 const REQUEST_BLOCKS: u8 = 255;
@@ -75,14 +75,5 @@ impl Cluster {
             let mut ends = threads.into_iter().map(thread::ScopedJoinHandle::join);
             ends.try_for_each(|end| end.unwrap_or_else(|cause| panic::resume_unwind(cause)))
         })
-    }
-}
-
-fn after_upgrade(status: Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => {
-            Status::failed_precondition("an engine of an earlier release cannot: upgrade all engines")
-        }
-        _ => status,
     }
 }

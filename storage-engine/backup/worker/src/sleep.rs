@@ -10,7 +10,8 @@ use cairn_backup_core::format::{BackupId, Digest, Lost};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Progress, if_known};
+use crate::cluster::{Cluster, Progress};
+use crate::compat::if_known;
 use crate::create::{KUBERNETES_LABEL, Order};
 use crate::latest::{Labels, LastBackup};
 use crate::snapshots::name_for;

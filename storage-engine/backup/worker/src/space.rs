@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, POOL, TENANT, is_for_reports};
 use cairn_api::quota::{BACKUP_SPACE, exceeded};
+use cairn_api::reason::Reason;
 use cairn_api::reserved::ASLEEP;
 use cairn_backup_core::format::{BackupId, Manifest, Origin};
 use cairn_backup_core::{Error, Repository, Result};
 
-use crate::cluster::{Cluster, if_known};
+use crate::cluster::Cluster;
+use crate::compat::if_known;
 
 /// With all their labels, they fit in one command of the catalogue.
 const PAGE_VOLUMES: usize = 100;
@@ -138,7 +140,10 @@ impl Cluster {
         // Some may have been deleted since.
         self.measure_space(repository, None)?;
         reached()?.map_or(Ok(()), |(tenant, used, limit)| {
-            Err(Error::Failed(exceeded(&tenant, BACKUP_SPACE, used, None, limit)))
+            Err(Error::Refused(
+                Reason::QuotaExceeded,
+                exceeded(&tenant, BACKUP_SPACE, used, None, limit),
+            ))
         })
     }
 }

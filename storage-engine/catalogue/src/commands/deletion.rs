@@ -49,7 +49,7 @@ pub(super) fn refuse_volume_with_snapshots(catalogue: &Catalogue, group: GroupId
         ),
     };
     let name = catalogue.volumes.get(&group).map_or("", |volume| volume.name.as_str());
-    Err(Refusal::Precondition(format!(
+    Err(Refusal::HasSnapshots(format!(
         "volume '{name}' has {snapshots}: delete {them} first, or the volume with --snapshots; with --keep-snapshots they stay"
     )))
 }

@@ -6,6 +6,7 @@ const FRESH: &str = "00000000-0000-0000-0000-0000000000ff";
 
 fn answer(name: &str, cluster_id: &str) -> Answer {
     let disk = control::Disk {
+        reported_condition: 0,
         regions_in_state: 0,
         crowded_volumes: Vec::new(),
         grown_to_bytes: 0,

@@ -517,7 +517,7 @@ impl Shared {
 fn command_result(result: GatewayResult) -> Result<CommandReply, CommandError> {
     match result {
         GatewayResult::NotLeader { .. } => Err(CommandError::NotLeader { leader: None }),
-        GatewayResult::Retry => Err(CommandError::Refused("leadership is moving: ask again".to_owned())),
+        GatewayResult::Retry => Err(CommandError::Busy("leadership is moving")),
         GatewayResult::Failed(cairn_api::block::BlockError::NoSpace) => Err(CommandError::NoSpace),
         GatewayResult::Failed(error) => Err(CommandError::Refused(error.to_string())),
         GatewayResult::Done

@@ -302,6 +302,9 @@ pub enum CommandError {
     /// The disk is full.
     #[error("no space left on the disk")]
     NoSpace,
+    /// Not possible now, with the reason. The same command may succeed soon.
+    #[error("{0}: ask again")]
+    Busy(&'static str),
     /// Refused, with the reason.
     #[error("{0}")]
     Refused(String),

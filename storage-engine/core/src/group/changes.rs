@@ -125,8 +125,8 @@ impl Group {
         match end {
             Ok(_) => Ok(ChangedRows { rows, next }),
             Err(Unseen::Evicted(group, missing)) => Err(Unseen::Evicted(group, missing)),
-            Err(Unseen::Refused(_)) => Err(Unseen::Refused(CommandError::Refused(
-                "this replica of the clone's source is behind: ask again".to_owned(),
+            Err(Unseen::Refused(_)) => Err(Unseen::Refused(CommandError::Busy(
+                "this replica of the clone's source is behind",
             ))),
         }
     }

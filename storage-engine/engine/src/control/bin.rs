@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::reserved::ASLEEP;
@@ -38,12 +39,12 @@ pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord
         engine.config.bin_retention_s
     };
     stay_for(volume, volume.policy.protection.bin_s.unwrap_or(default))
-        .filter(|_| rules::are_known(engine, catalogue, rules::UNDO))
+        .filter(|_| rules::are_known(engine, catalogue, Feature::Undo))
 }
 
 /// For a volume that must not be deleted otherwise.
 pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
-    rules::catalogue_with(engine, rules::UNDO).await?;
+    rules::catalogue_with(engine, Feature::Undo).await?;
     let choices: [u64; 3] = [
         volume.policy.protection.bin_s.unwrap_or(0),
         engine.config.bin_retention_s,
@@ -74,7 +75,7 @@ pub(super) async fn undelete(
     engine: &Arc<Engine>,
     request: api::UndeleteRequest,
 ) -> Result<api::UndeleteReply, Status> {
-    rules::catalogue_with(engine, rules::UNDO).await?;
+    rules::catalogue_with(engine, Feature::Undo).await?;
     let command: UndoCommand = UndoCommand::Undelete(item(request.volume_id, request.snapshot_id), request.name);
     engine.meta.execute(&Command::Undo(command)).await?;
     engine.wake.notify_one();
@@ -83,7 +84,7 @@ pub(super) async fn undelete(
 
 /// On the meta leader.
 pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
-    let group: GroupId = lookup::volume(&*rules::catalogue_with(engine, rules::UNDO).await?, &request.name)?.group;
+    let group: GroupId = lookup::volume(&*rules::catalogue_with(engine, Feature::Undo).await?, &request.name)?.group;
     let change: Protection = Protection {
         bin_s: request.bin_s,
         points: request.recovery_points,

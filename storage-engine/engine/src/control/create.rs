@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
@@ -105,7 +106,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
 
 /// Stores pool and count. During an upgrade, or after a crash before this, the planner takes them from where the replicas are.
 async fn record(engine: &Engine, group: GroupId, volume: &NewVolume, restore_bytes: u64) -> Result<(), Status> {
-    if rules::are_known(engine, &engine.meta.view(), rules::PLACEMENT) {
+    if rules::are_known(engine, &engine.meta.view(), Feature::Placement) {
         let command = PlacementCommand::Record {
             group,
             pool: volume.pool.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, PlacementCommand};
@@ -16,7 +17,7 @@ use crate::state::Engine;
 
 pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskRequest) -> Result<api::DiskRemoval, Status> {
     let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::PLACEMENT).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Placement).await?;
     let regions: Vec<DiskId> = convert::regions_of(&catalogue, disk);
     if !catalogue.is_given_up(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
         return Err(Status::not_found(format!(

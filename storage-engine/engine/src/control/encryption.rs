@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
+use cairn_api::reason::Reason;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::{Catalogue, Command, ServiceKind, VolumeRecord, WrappedKey};
 use cairn_crypto::Owner;
@@ -22,8 +24,11 @@ const OTHERS_PATIENCE: Duration = Duration::from_secs(3);
 
 impl From<KeyError> for Status {
     fn from(error: KeyError) -> Self {
-        // Not `unavailable`: another engine would be asked, and the leader is who has to be able to.
-        Self::failed_precondition(error.to_string())
+        match error {
+            KeyError::Refused { .. } => Reason::KeyRefused.refusal(error.to_string()),
+            // Not `unavailable`: another engine would be asked, and the leader is who has to be able to.
+            _ => Self::failed_precondition(error.to_string()),
+        }
     }
 }
 
@@ -61,7 +66,7 @@ pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
 /// Engines of earlier releases cannot read a record that names KMS.
 pub(super) async fn check_service(engine: &Engine, key: &WrappedKey) -> Result<(), Status> {
     if key.service == ServiceKind::Kms {
-        rules::catalogue_with(engine, rules::TENANCY).await?;
+        rules::catalogue_with(engine, Feature::Tenancy).await?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::freeze::ANSWER_TIME_MAX;
 use cairn_api::ids::SnapshotId;
 use cairn_catalogue::limits::TOGETHER_MAX;
@@ -188,7 +189,7 @@ async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, St
     };
     let reason: &str = match catalogue.nodes.values().find(is_own).cloned() {
         None => "its client is not a node of this cluster",
-        Some(_) if !rules::are_known(&engine, &catalogue, rules::UNDO) => "not all engines are upgraded",
+        Some(_) if !rules::are_known(&engine, &catalogue, Feature::Undo) => "not all engines are upgraded",
         Some(node) => {
             return Ok(Mounted {
                 volume,

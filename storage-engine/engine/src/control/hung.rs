@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::control::DiskCondition;
 use cairn_api::ids::DiskId;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use tonic::Status;
@@ -24,7 +25,7 @@ pub(super) fn among(told: &[Answer]) -> BTreeMap<DiskId, String> {
         hung.extend(
             info.disks
                 .iter()
-                .filter(|disk| disk.state.starts_with("unresponsive"))
+                .filter(|disk| disk.condition() == DiskCondition::Unresponsive)
                 .filter_map(sentence),
         );
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Credential, Export, PORTALS_MAX, Portal};
 use cairn_catalogue::{Catalogue, NodeRecord, Sharer, SharingChange, VolumeRecord};
@@ -61,7 +62,7 @@ pub(super) async fn export(
     engine: &Arc<Engine>,
     request: api::ExportVolumeRequest,
 ) -> Result<api::IscsiTarget, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::SHARING).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Sharing).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if request.remove {
         fence(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::{self, admission};
@@ -62,7 +63,7 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
         _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;
     }
     let unrecorded: Option<&VolumeRecord> = group.volume.filter(|_| policy.settled_pool.is_none());
-    if let Some(volume) = unrecorded.filter(|_| rules::are_known(engine, catalogue, rules::PLACEMENT)) {
+    if let Some(volume) = unrecorded.filter(|_| rules::are_known(engine, catalogue, Feature::Placement)) {
         engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
     }
     set_policy(
@@ -114,7 +115,7 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     let Some(volume) = group.volume else { return Ok(()) };
     let is_pool_move: bool = volume.policy.pool.is_some();
     if is_pool_move {
-        rules::catalogue_with(engine, rules::PLACEMENT).await?;
+        rules::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::CancelPoolMove(group.id).into())
@@ -132,7 +133,7 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     }
     for own in &group.changes.moves {
         let (id, joining) = (group.id, own.joining.replica);
-        let command: Command = if rules::are_known(engine, catalogue, rules::PLACEMENT) {
+        let command: Command = if rules::are_known(engine, catalogue, Feature::Placement) {
             PlacementCommand::CancelMoves { group: id, joining }.into()
         } else {
             MaintenanceCommand::CancelMove { group: id, joining }.into()

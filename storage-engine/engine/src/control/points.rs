@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
 use cairn_api::ids::SnapshotId;
 use cairn_api::labels::ROLLOUT;
@@ -130,7 +131,7 @@ async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(
 
 /// On the meta leader.
 pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::UNDO).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
     let gone: Status = Status::not_found(format!(
         "volume '{}' has no recovery point '{}'",

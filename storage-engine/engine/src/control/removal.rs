@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
+use cairn_api::reason::Reason;
 use cairn_catalogue::names::some_of;
 use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord};
 use cairn_client::regions;
@@ -48,12 +50,12 @@ pub(super) async fn remove(
         lost_volumes(&catalogue, &survey::survey(engine, &catalogue, None).await, node.id);
     if request.check_volumes && !lost_volumes.is_empty() {
         let texts: Vec<&str> = lost_volumes.iter().map(|finding| finding.text.as_str()).collect();
-        return Err(Status::failed_precondition(format!(
+        return Err(Reason::NeedsForce.refusal(format!(
             "data would be lost with it: {}. Start the missing nodes, or see `cairn volume salvage` and `cairn disk export`; --force removes the node all the same",
             some_of(&texts)
         )));
     }
-    rules::check_without(engine, rules::MOVES, node.id).await?;
+    rules::check_without(engine, Feature::LostDisks, node.id).await?;
     fates::note(engine, node.id, Fate::Removed).await?;
     for disk in &node.disks {
         // One that another disk replaces already needs nothing more.

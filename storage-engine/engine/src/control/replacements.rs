@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::names::some_of;
@@ -104,7 +105,7 @@ async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>
         .map(|known| convert::replacement(&catalogue, known));
     let summed: Option<api::Replacement> = regions::replacements(replaced).pop();
     if summed.is_some() {
-        rules::catalogue_with(engine, rules::PLACEMENT).await?;
+        rules::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::cancel_replacement(&catalogue, old).into())
@@ -261,10 +262,10 @@ async fn check(
 /// A member of the meta group must know every command in its log.
 fn check_release(engine: &Engine, catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
     let holds_meta: bool = catalogue.groups_on(old).next() == Some(GroupId::META);
-    let needed: u32 = if catalogue.has_stored_counts() {
-        rules::PLACEMENT
+    let needed: Feature = if catalogue.has_stored_counts() {
+        Feature::Placement
     } else {
-        rules::PERMITS
+        Feature::Drains
     };
     let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
     match rules::older_than(engine, catalogue, needed)
@@ -324,7 +325,7 @@ async fn ask_disk(engine: &Arc<Engine>, catalogue: &Catalogue, disk: DiskId) -> 
     let id = disk.to_string();
     match info.disks.into_iter().find(|disk| disk.disk_id == id) {
         None => Err(format!("the engine of node '{}' has no such disk now", record.name)),
-        Some(disk) if !disk.state.starts_with("ok") => Err(format!("it is {} on node '{}'", disk.state, record.name)),
+        Some(disk) if !disk.condition().serves() => Err(format!("it is {} on node '{}'", disk.state, record.name)),
         Some(disk) => Ok(disk),
     }
 }

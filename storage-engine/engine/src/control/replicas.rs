@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use cairn_catalogue::limits::check_replicas;
 use cairn_catalogue::placement::PlacementRequest;
@@ -27,7 +28,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     let had: usize = volume.replicas_wanted();
     if had != wanted {
-        rules::check(engine, rules::COUNTS).await?;
+        rules::check(engine, Feature::ReplicaCounts).await?;
         let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
         if wanted == group.members.len() && group.changes.moves.iter().any(|own| group.is_addition(own)) {
             cancel_additions(engine, &group, wanted).await?;
@@ -47,7 +48,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
 
 /// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
 pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: usize) -> Result<(), Status> {
-    rules::catalogue_with(engine, rules::PLACEMENT).await?;
+    rules::catalogue_with(engine, Feature::Placement).await?;
     let to: u32 = u32::try_from(count).unwrap_or(u32::MAX);
     let lower = PlacementCommand::SetCount {
         group: group.id,
@@ -82,7 +83,7 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
              are permanently lost, `cairn volume salvage {name}` recovers it from a remaining replica"
         )));
     }
-    let is_stored: bool = volume.policy.replicas.is_some() || rules::are_known(engine, catalogue, rules::PLACEMENT);
+    let is_stored: bool = volume.policy.replicas.is_some() || rules::are_known(engine, catalogue, Feature::Placement);
     let (mut coming, mut going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = Default::default();
     if wanted > planned.max(members).max(volume.replicas_wanted()) {
         let disks: Vec<DiskId> = group.planned().map(|member| member.disk).collect();

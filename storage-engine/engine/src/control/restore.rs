@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::{Catalogue, Source, VolumeRecord};
@@ -48,7 +49,7 @@ pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) 
             "source_backup goes with source_snapshot and without source_volume; each has 1 to {TEXT_BYTES_MAX} visible ASCII characters"
         )));
     }
-    rules::catalogue_with(engine, rules::RESTORES).await?;
+    rules::catalogue_with(engine, Feature::Restores).await?;
     Ok(Source {
         backup: Some((name.clone(), backup.clone())),
         ..Source::default()
@@ -245,7 +246,9 @@ pub(super) async fn ask_leader(
     loop {
         match ask(thread, Command::Restore(group, step.clone()), PATIENCE).await {
             // A client writes the same blocks or has just attached, or garbage is being collected.
-            Err(AskError::Core(CommandError::Refused(_) | CommandError::NoSpace)) if begun.elapsed() < PATIENCE => {
+            Err(AskError::Core(CommandError::Busy(_) | CommandError::Refused(_) | CommandError::NoSpace))
+                if begun.elapsed() < PATIENCE =>
+            {
                 sleep(PAUSE).await;
             }
             Err(AskError::Core(CommandError::NoSpace)) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::history::{Point, Revert};
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
@@ -84,7 +85,7 @@ pub(super) async fn revert(
     engine: &Arc<Engine>,
     request: api::RevertVolumeRequest,
 ) -> Result<api::RevertProgress, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::UNDO).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
     if ![0, volume.group.get()].contains(&request.volume_id) {
         return Err(Status::not_found(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::{ByteSize, counted};
@@ -49,7 +50,7 @@ pub(super) async fn volume(
         consequences,
         done: request.confirmed,
     };
-    rules::check(engine, rules::SALVAGE).await?;
+    rules::check(engine, Feature::Salvage).await?;
     salvaged_copy::admit(volume)?;
     if !request.confirmed {
         return Ok(reply);
@@ -174,7 +175,7 @@ fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Node
 /// Deletes snapshots that the survivor lacks, also those that clones need. While an engine is too old to mark such a clone, its snapshot
 /// is at least hidden.
 async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, lost: Vec<SnapshotId>) -> Result<(), Status> {
-    let marks_clones: bool = rules::are_known(engine, &engine.meta.view(), rules::SALVAGE_WITH_CLONES);
+    let marks_clones: bool = rules::are_known(engine, &engine.meta.view(), Feature::SalvageWithClones);
     for snapshot in lost {
         let command: SnapshotCommand = if marks_clones {
             SnapshotCommand::Lose { group, snapshot }

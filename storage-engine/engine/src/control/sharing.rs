@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::block::BlockError;
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId};
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, Handing};
@@ -92,8 +93,10 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
             "a shared attachment cannot be forced, and instead_of cannot exceed its generation",
         ));
     }
-    let catalogue: Arc<Catalogue> =
-        rules::catalogue_with(engine, if instead_of == 0 { rules::SHARING } else { 0 }).await?;
+    let catalogue: Arc<Catalogue> = match instead_of {
+        0 => rules::catalogue_with(engine, Feature::Sharing).await?,
+        _ => engine.meta.barrier().await?,
+    };
     let before: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     let own: Option<&Sharer> = before.sharing.clients().find(|own| own.name == request.client);
     if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {

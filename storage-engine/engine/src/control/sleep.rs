@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
@@ -127,7 +128,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
         "" if request.backups.is_empty() => due(engine, &catalogue).await,
         "" => Vec::new(),
         name => {
-            rules::catalogue_with(engine, rules::TENANCY).await?;
+            rules::catalogue_with(engine, Feature::Tenancy).await?;
             vec![
                 order(
                     engine,
@@ -153,7 +154,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
 
 pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequest) -> Result<api::Volume, Status> {
     let _turn = engine.planning.sleeping.lock().await;
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::TENANCY).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Tenancy).await?;
     let asked: api::SleepOrder = request.order.unwrap_or_default();
     let (volume, path): (&VolumeRecord, String) = (
         lookup::volume(&catalogue, &asked.volume)?,

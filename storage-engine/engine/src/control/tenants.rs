@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
+use cairn_api::reason::Reason;
 use cairn_api::reserved::is_for_backup;
 use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::quota::{self, Use};
@@ -19,7 +21,7 @@ pub(super) async fn set_quota(
     engine: &Arc<Engine>,
     request: api::SetQuotaRequest,
 ) -> Result<api::SetQuotaReply, Status> {
-    rules::catalogue_with(engine, rules::TENANCY).await?;
+    rules::catalogue_with(engine, Feature::Tenancy).await?;
     let quota: Option<Quota> = request.quota.map(|own| Quota {
         limits: own.limits.into_iter().collect(),
         default_iops: own.default_iops,
@@ -147,13 +149,7 @@ pub(super) async fn admit_snapshots(engine: &Arc<Engine>, volumes: &[String], na
             .filter_map(|own| own.used.get(SNAPSHOT_SPACE))
             .sum();
         if used >= limit {
-            return Err(Status::resource_exhausted(exceeded(
-                tenant,
-                SNAPSHOT_SPACE,
-                used,
-                None,
-                limit,
-            )));
+            return Err(Reason::QuotaExceeded.refusal(exceeded(tenant, SNAPSHOT_SPACE, used, None, limit)));
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::commands::terms::check;
 use cairn_catalogue::planner::{admission, record_of};
@@ -45,7 +46,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
     };
     check_new(engine, &catalogue, &inherited, &terms)?;
     let quota = catalogue.accounts.quotas.get(&terms.tenant);
-    if !rules::are_known(engine, &catalogue, rules::TENANCY) {
+    if !rules::are_known(engine, &catalogue, Feature::Tenancy) {
         // Every claim names its tenant, and must not wait for the end of an upgrade. The operator adds it afterwards.
         if quota.is_none()
             && (Terms {
@@ -55,7 +56,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
         {
             return Ok(Terms::default());
         }
-        rules::catalogue_with(engine, rules::TENANCY).await?;
+        rules::catalogue_with(engine, Feature::Tenancy).await?;
     }
     let mut nodes = source
         .iter()
@@ -93,7 +94,7 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &Terms) -
 }
 
 pub(super) async fn set(engine: &Arc<Engine>, request: api::SetTermsRequest) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::TENANCY).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Tenancy).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     let (old, mut new): (&Terms, Terms) = (&volume.policy.terms, volume.policy.terms.clone());
     for part in &request.parts {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::commands::terms::check_tenant;
 use cairn_catalogue::names::pool_or_default;
@@ -64,7 +65,7 @@ pub(super) async fn report_backups(
     engine: &Arc<Engine>,
     request: api::ReportBackupsRequest,
 ) -> Result<api::ReportBackupsReply, Status> {
-    rules::catalogue_with(engine, rules::TENANCY).await?;
+    rules::catalogue_with(engine, Feature::Tenancy).await?;
     let space = |own: api::BackupSpace| {
         (
             format!("{}/{}", own.volume, own.volume_id),

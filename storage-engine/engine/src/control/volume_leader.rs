@@ -54,9 +54,7 @@ pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, na
 impl Leader {
     pub(super) async fn ask(&self, command: Command) -> Result<CommandReply, Status> {
         ask(&self.thread, command, PATIENCE).await.map_err(|error| match error {
-            AskError::Core(CommandError::Refused(reason)) if !reason.ends_with("ask again") => {
-                Status::failed_precondition(reason)
-            }
+            AskError::Core(CommandError::Refused(reason)) => Status::failed_precondition(reason),
             error => Status::unavailable(error.to_string()),
         })
     }

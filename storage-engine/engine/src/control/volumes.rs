@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
+use cairn_api::reason::Reason;
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
 use cairn_core::event::Handing;
@@ -88,7 +90,7 @@ pub(super) async fn delete(
     };
     if !volume.deleting {
         if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
-            rules::check(engine, rules::COUNTS).await?;
+            rules::check(engine, Feature::ReplicaCounts).await?;
         }
         if !request.force {
             refuse_if_attached(engine, &catalogue, &volume).await?;
@@ -137,7 +139,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
     let survey = survey::survey(engine, catalogue, Some(volume)).await;
     let message = survey::describe(catalogue, volume, &survey);
     if message.leader.is_empty() {
-        return Err(Status::failed_precondition(format!(
+        return Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' has no leader now, so it is unknown whether it is attached: delete it with --force, or \
              wait until it serves"
         )));
@@ -148,7 +150,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
     // The attachment of a holder that is gone ends here; that of a live one is refused.
     match attach::hand(engine, volume, Handing::detach(false)).await {
         Ok(_) => Ok(()),
-        Err(_) => Err(Status::failed_precondition(format!(
+        Err(_) => Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' is attached to {}: disconnect it, or delete the volume with --force",
             attach::holder_words(catalogue, &message.attached_to)
         ))),

@@ -5,13 +5,12 @@
 
 use std::io::{self, ErrorKind};
 
+use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
 use cairn_catalogue::NodeRecord;
 use cairn_catalogue::vote::ROUND;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use super::rules;
 
 /// Neither a greeting nor TLS begins so.
 pub(crate) const FIRST_BYTE: u8 = b'?';
@@ -27,7 +26,7 @@ fn message(node: NodeId) -> Vec<u8> {
 pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     let [control, data]: [Option<&str>; 2] =
         [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
-    if control == data || node.rules < rules::TENANCY {
+    if control == data || !Feature::Tenancy.is_in(node.rules) {
         return true;
     }
     let exchange = async {

@@ -53,7 +53,7 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
         disks,
         process: engine.openings.process,
         access: access(engine).to_owned(),
-        rules: crate::state::rules::NEWEST,
+        rules: cairn_api::features::RULES,
         zone: engine.config.domain.zone.clone(),
         rack: engine.config.domain.rack.clone(),
         heard_revision: engine.heard.load(Ordering::Relaxed),
@@ -72,7 +72,7 @@ fn access(engine: &Engine) -> &'static str {
 }
 
 /// What a disk does, and how full it is if somebody should know.
-fn describe(view: &DiskView) -> String {
+fn describe(view: &DiskView) -> (api::DiskCondition, String) {
     if let Some(wait) = view.unresponsive_for() {
         let is_starved: bool = view.thread.as_ref().is_some_and(|thread| thread.is_out_of_space());
         let cause: &str = if is_starved {
@@ -80,21 +80,32 @@ fn describe(view: &DiskView) -> String {
         } else {
             ""
         };
-        return format!(
+        let state: String = format!(
             "unresponsive: an operation has been waiting for {} s{cause}",
             wait.as_secs()
         );
+        return (api::DiskCondition::Unresponsive, state);
     }
-    let state = view.state.describe();
-    match view.thread.as_ref().map(|thread| thread.stats().fullness) {
-        Some(fullness) if view.state == DiskState::Ok && fullness > Fullness::Roomy => format!("{state}, {fullness}"),
-        _ => state,
+    let state: String = view.state.describe();
+    let fullness: Fullness = view
+        .thread
+        .as_ref()
+        .map_or(Fullness::Roomy, |thread| thread.stats().fullness);
+    match (&view.state, fullness) {
+        (DiskState::Unclaimed, _) => (api::DiskCondition::Unclaimed, state),
+        (DiskState::Claimed | DiskState::Recovering, _) => (api::DiskCondition::Recovering, state),
+        (DiskState::Failed(_), _) => (api::DiskCondition::Failed, state),
+        (DiskState::Ok, Fullness::Roomy) => (api::DiskCondition::Ok, state),
+        (DiskState::Ok, Fullness::Filling) => (api::DiskCondition::FillingUp, format!("{state}, {fullness}")),
+        (DiskState::Ok, Fullness::NearlyFull) => (api::DiskCondition::NearlyFull, format!("{state}, {fullness}")),
+        (DiskState::Ok, Fullness::Full) => (api::DiskCondition::Full, format!("{state}, {fullness}")),
     }
 }
 
 pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk {
     let label = view.label.as_ref();
     let stats = view.thread.as_ref().map(|thread| thread.stats());
+    let (condition, state): (api::DiskCondition, String) = describe(view);
     api::Disk {
         disk_id: label.map(|label| label.disk.to_string()).unwrap_or_default(),
         node_id: engine.node().to_string(),
@@ -106,7 +117,8 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
             (None, Some(label)) if label.cluster.is_nil() => label.size_bytes,
             _ => 0,
         },
-        state: describe(view),
+        state,
+        reported_condition: condition.into(),
         bin_bytes: stats.as_ref().map_or(0, |stats| stats.bin_bytes),
         used_bytes: stats.as_ref().map_or(0, |stats| stats.used_bytes),
         capacity_bytes: match &stats {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, NodeRecord};
@@ -101,14 +102,14 @@ pub(crate) async fn ask_some(
     told
 }
 
-fn disks_in<'a>(info: &'a api::NodeInfo, state: &'a str) -> impl Iterator<Item = (DiskId, &'a api::Disk)> {
-    let disks = info.disks.iter().filter(move |disk| disk.state.starts_with(state));
+fn disks_that(info: &api::NodeInfo, is_meant: fn(&api::Disk) -> bool) -> impl Iterator<Item = (DiskId, &api::Disk)> {
+    let disks = info.disks.iter().filter(move |disk| is_meant(disk));
     disks.filter_map(|disk| Some((disk.disk_id.parse().ok()?, disk)))
 }
 
 /// The disks of a node that serve.
 pub(super) fn healthy_disks(info: &api::NodeInfo) -> impl Iterator<Item = (DiskId, &api::Disk)> {
-    disks_in(info, "ok")
+    disks_that(info, |disk| disk.condition().serves())
 }
 
 /// The healthy disks of each node with the room that they have.
@@ -131,7 +132,7 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .map(|(id, disk)| (id, disk.capacity_bytes))
             .collect(),
         failed: infos()
-            .flat_map(|info| disks_in(info, "failed"))
+            .flat_map(|info| disks_that(info, api::Disk::has_failed))
             .map(|(id, _)| id)
             .collect(),
         failing: infos()
@@ -145,10 +146,10 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .filter(|all| all.len() * 2 < catalogue.nodes.len())
             .unwrap_or_default(),
         outdated: rules::outdated(engine, catalogue).map(|node| node.id).collect(),
-        without_placement: rules::older_than(engine, catalogue, rules::PLACEMENT)
+        without_placement: rules::older_than(engine, catalogue, Feature::Placement)
             .map(|node| node.id)
             .collect(),
-        without_regrowth: rules::older_than(engine, catalogue, rules::SALVAGE_WITH_CLONES)
+        without_regrowth: rules::older_than(engine, catalogue, Feature::SalvageWithClones)
             .map(|node| node.id)
             .collect(),
         ..Observation::default()

@@ -34,7 +34,7 @@ async fn trouble(engine: Arc<Engine>, member: Member, address: String) -> Option
     };
     match info.disks.iter().find(|disk| disk.disk_id == member.disk.to_string()) {
         None => Some("lacks its disk".to_owned()),
-        Some(disk) if disk.state.starts_with("failed") || disk.state.starts_with("unresponsive") => {
+        Some(disk) if disk.has_failed() || disk.condition() == api::DiskCondition::Unresponsive => {
             Some(format!("has it on disk {}, which is {}", disk.path, disk.state))
         }
         Some(_) => None,

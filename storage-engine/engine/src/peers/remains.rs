@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
@@ -152,7 +153,7 @@ pub(crate) async fn gather(
                 return refuse(Code::Unavailable, "is still reading its disks, or one of them is busy");
             }
             Ok(reply) => reply,
-            Err(status) if status.code() == Code::Unimplemented => {
+            Err(status) if is_unsupported(status.code()) => {
                 return refuse(Code::FailedPrecondition, "is too old to take part: upgrade it first");
             }
             Err(_) => continue,

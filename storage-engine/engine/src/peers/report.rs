@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
@@ -135,7 +136,7 @@ pub(crate) async fn advance_swap(
             let mut step: MoveStep = MoveStep::from_name(&request.step)
                 .ok_or_else(|| Status::invalid_argument(format!("unknown step '{}'", request.step)))?;
             let (group, joining): (GroupId, ReplicaId) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            if step == MoveStep::Joined && !rules::are_known(&engine, &engine.meta.view(), rules::JOINED) {
+            if step == MoveStep::Joined && !rules::are_known(&engine, &engine.meta.view(), Feature::JoinedStep) {
                 if !is_joining(&*engine.meta.barrier().await?, group, joining) {
                     return Ok(api::AdvanceSwapReply {});
                 }

@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
+use cairn_api::reason::Reason;
 use cairn_catalogue::{Catalogue, Refusal};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
@@ -54,10 +56,12 @@ impl From<MetaError> for Status {
             MetaError::Refused(Refusal::Exists(_)) => Self::already_exists(text),
             MetaError::Refused(Refusal::NotFound(_)) => Self::not_found(text),
             MetaError::Refused(Refusal::Precondition(_)) => Self::failed_precondition(text),
+            MetaError::Refused(Refusal::HasSnapshots(_)) => Reason::HasSnapshots.refusal(text),
+            MetaError::Refused(Refusal::Quota(_)) => Reason::QuotaExceeded.refusal(text),
             MetaError::NotLeader => no_leader(text),
             MetaError::Uncertain | MetaError::Log(_) => Self::unavailable(text),
             MetaError::TimedOut => Self::deadline_exceeded(text),
-            MetaError::NoSpace | MetaError::Refused(Refusal::Quota(_)) => Self::resource_exhausted(text),
+            MetaError::NoSpace => Self::resource_exhausted(text),
         }
     }
 }
@@ -336,7 +340,7 @@ pub(super) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> 
 /// The catalogue from the engine at `address`, which asks the leader if it may be asked `hops` times further.
 pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
     match watch(engine, address, hops, false).await {
-        Err(status) if status.code() == Code::Unimplemented => fetch_whole(engine, address, hops)
+        Err(status) if is_unsupported(status.code()) => fetch_whole(engine, address, hops)
             .await
             .inspect(|_| engine.meta.follow(address)),
         result => result,

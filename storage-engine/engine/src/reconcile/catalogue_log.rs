@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_api::features::Feature;
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::{Catalogue, codec, cut};
 
@@ -61,7 +62,7 @@ impl LogCutter {
             return Ok(true);
         }
         let view: Arc<Catalogue> = engine.meta.barrier().await?;
-        if rules::check(engine, rules::PERMITS).await.is_err() {
+        if rules::check(engine, Feature::Drains).await.is_err() {
             return Ok(false);
         }
         let state: Vec<u8> = codec::encode_catalogue(&view);

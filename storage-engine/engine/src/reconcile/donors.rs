@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_catalogue::donors::{self, Donor, Verdict};
@@ -14,7 +15,7 @@ use cairn_catalogue::observation::ReplicaReport;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Member, RepairStep};
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::watch::Task;
 use super::{repairs, replicas};
@@ -100,7 +101,7 @@ impl DonorDriver {
                 reply.verified
             }
             // An earlier release cannot use a donor, and its upgrade waits for the rebuild.
-            Err(status) if status.code() == Code::Unimplemented => verifies,
+            Err(status) if is_unsupported(status.code()) => verifies,
             Err(status) => {
                 tracing::debug!(replica = %donor, %status, "the volume's leader has not taken a donor");
                 false

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::NodeId;
 use cairn_catalogue::NodeRecord;
 use cairn_catalogue::vote::{self, ROUND, Watcher};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
-use tonic::{Code, Request};
+use tonic::Request;
 
 use super::own_report::OwnReport;
 use crate::peers::{data_probe, remains, report};
@@ -86,6 +87,6 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
             reply.get_ref().node_id == node.to_string()
         }
         // An engine of an earlier release.
-        Err(status) => status.code() == Code::Unimplemented,
+        Err(status) => is_unsupported(status.code()),
     }
 }

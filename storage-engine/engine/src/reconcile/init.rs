@@ -115,7 +115,7 @@ fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Re
         .into_iter()
         .zip(1..)
         .map(|((spec, node), number)| {
-            let is_usable = |disk: &&api::Disk| !disk.state.starts_with("failed");
+            let is_usable = |disk: &&api::Disk| !disk.has_failed();
             let mut usable = spec.disks.iter().filter(is_usable);
             let usable = usable
                 .clone()

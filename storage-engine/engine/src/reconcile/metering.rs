@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::quota::SNAPSHOT_SPACE;
 use cairn_catalogue::codec::COMMAND_BYTES_MAX;
 use cairn_catalogue::{Catalogue, Reading, Sample, TenancyCommand};
@@ -50,7 +51,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         if has_begun
             && engine.meta.is_leader()
             && let Some(sample) = due(view.accounts.sampled_unix_s(), now_s, interval_s)
-            && rules::are_known(engine, &view, rules::TENANCY)
+            && rules::are_known(engine, &view, Feature::Tenancy)
             && let Err(status) = take(engine, sample).await
         {
             tracing::debug!(%status, "usage was not sampled");

@@ -94,7 +94,7 @@ async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool
         return false;
     };
     let id = disk.to_string();
-    let has_it = |disk: &api::Disk| disk.disk_id == id && !disk.state.starts_with("failed");
+    let has_it = |disk: &api::Disk| disk.disk_id == id && !disk.has_failed();
     info.process == opening.process && info.disks.iter().any(has_it)
 }
 

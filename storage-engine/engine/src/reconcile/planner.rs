@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, LogIndex, NodeId};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::{Findings, Planner, Proposal};
@@ -127,10 +128,10 @@ async fn execute(engine: &Arc<Engine>, command: &Command) -> Result<(), Status> 
     match command {
         Command::GiveUpDisk(disk) => {
             let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
-            rules::check_without(engine, rules::MOVES, lost).await?;
+            rules::check_without(engine, Feature::LostDisks, lost).await?;
             fates::note_if_last(engine, *disk, Fate::Lost).await?;
         }
-        Command::MoveReplica { .. } => rules::check(engine, rules::MOVES).await?,
+        Command::MoveReplica { .. } => rules::check(engine, Feature::LostDisks).await?,
         _ => {}
     }
     engine.meta.execute(command).await?;

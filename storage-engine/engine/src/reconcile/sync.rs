@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_catalogue::VolumeKey;
@@ -272,7 +273,7 @@ impl Task {
             return;
         }
         let result = match needs_new_rules(&own) {
-            true => rules::check(engine, rules::NODES).await,
+            true => rules::check(engine, Feature::DottedNames).await,
             false => Ok(()),
         };
         let spec = convert::node_spec(&own, false);

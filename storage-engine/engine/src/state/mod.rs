@@ -366,7 +366,7 @@ impl Engine {
                     })
                 })
                 .collect(),
-            rules: rules::NEWEST,
+            rules: cairn_api::features::RULES,
             configured: self.config.domain.clone(),
             ..NodeRecord::default()
         }

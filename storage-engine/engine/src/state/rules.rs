@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_catalogue::NodeRecord;
-
-/// What this engine knows.
-pub(crate) const NEWEST: u32 = 10;
 
 /// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
 #[derive(Debug, Default)]
@@ -20,10 +18,10 @@ impl KnownRules {
         known.insert(info.node_id.clone(), info.rules);
     }
 
-    /// Whether an engine knows rules of this version: by what it said here, else by its record.
-    pub(crate) fn has(&self, node: &NodeRecord, rules: u32) -> bool {
+    /// Whether an engine has a feature: by what it said here, else by its record.
+    pub(crate) fn has(&self, node: &NodeRecord, feature: Feature) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *known.get(&node.id.to_string()).unwrap_or(&node.rules) >= rules
+        feature.is_in(*known.get(&node.id.to_string()).unwrap_or(&node.rules))
     }
 }
 
@@ -35,16 +33,16 @@ mod tests {
     fn what_an_engine_has_said_counts_while_it_is_away() {
         let known = KnownRules::default();
         let [a, b] = [1, 2].map(cairn_catalogue::samples::record);
-        assert!(!known.has(&a, 1));
+        assert!(!known.has(&a, Feature::DottedNames));
         let info = |rules| api::NodeInfo {
             node_id: a.id.to_string(),
             rules,
             ..api::NodeInfo::default()
         };
         known.note(&info(1));
-        assert!(known.has(&a, 1) && !known.has(&a, 2));
+        assert!(known.has(&a, Feature::DottedNames) && !known.has(&a, Feature::ReplicaCounts));
         known.note(&info(2));
-        assert!(known.has(&a, 2) && !known.has(&b, 1));
-        assert!(known.has(&NodeRecord { rules: 4, ..b }, 4));
+        assert!(known.has(&a, Feature::ReplicaCounts) && !known.has(&b, Feature::DottedNames));
+        assert!(known.has(&NodeRecord { rules: 4, ..b }, Feature::Drains));
     }
 }

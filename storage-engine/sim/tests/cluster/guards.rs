@@ -164,7 +164,12 @@ fn commands_of_the_meta_group_arrive_in_order_on_every_member() {
                         assert!(handed, "the reply came before the command was handed over");
                         break;
                     }
-                    Err(CommandError::NotLeader { .. } | CommandError::Uncertain | CommandError::Refused(_)) => {
+                    Err(
+                        CommandError::NotLeader { .. }
+                        | CommandError::Uncertain
+                        | CommandError::Busy(_)
+                        | CommandError::Refused(_),
+                    ) => {
                         cluster.run(Duration::from_millis(100));
                     }
                     other => panic!("{other:?}"),

@@ -11,10 +11,9 @@ use super::fencing::Tokens;
 use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, Role, Round, Tenure, Work};
 use super::rewrite::{Rewriter, is_unchanged};
 use super::site::{Holding, Mark, VolumeState};
-use crate::error::{Error, Result, twice};
+use crate::error::{Damage, Error, Result, twice};
 use crate::format::{Extent, Lost, Manifest};
 use crate::mutation::Mutation;
-use crate::notes::WRONG_DIGEST;
 use crate::repository::Repository;
 
 /// The newest round of the current history.
@@ -244,7 +243,7 @@ impl Download<'_> {
         let has_base: bool = from.base.is_some();
         match self.write(volume, &target, from) {
             Err(Error::Damaged { key, how })
-                if has_base && (how == WRONG_DIGEST || target.keys().all(|own| own != key)) =>
+                if has_base && (how == Damage::WrongDigest || target.keys().all(|own| own != key)) =>
             {
                 self.write(volume, &target, Position::default())
             }
@@ -306,8 +305,9 @@ impl Download<'_> {
             .first()
             .map(|layer| layer.first.layer())
             .unwrap_or_default();
-        (at.added == target.digest)
-            .then_some(())
-            .ok_or(Error::Damaged { key, how: WRONG_DIGEST })
+        (at.added == target.digest).then_some(()).ok_or(Error::Damaged {
+            key,
+            how: Damage::WrongDigest,
+        })
     }
 }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cairn_backup_core::format::Id;
 use cairn_backup_core::store::Span;
-use cairn_backup_core::{Error, Result};
+use cairn_backup_core::{Damage, Error, Result};
 use md5::{Digest as _, Md5};
 
 use super::Objects;
@@ -65,10 +65,10 @@ impl Objects {
         if is_sure || self.compares_checksums().await? {
             return Ok(());
         }
-        let how: &str = match self.read(key, Span::Whole).await? {
+        let how: Damage = match self.read(key, Span::Whole).await? {
             Some(stored) if stored == call.body => return Ok(()),
-            Some(_) => "was changed on its way to the store",
-            None => "was acknowledged by the store, and is not there",
+            Some(_) => Damage::ChangedInTransit,
+            None => Damage::Dropped,
         };
         Err(Error::Damaged {
             key: key.to_owned(),

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_backup_core::store::{Object, Span};
-use cairn_backup_core::{Error, Pending, Result, Store};
+use cairn_backup_core::{Damage, Error, Pending, Result, Store};
 use hyper::Method;
 use jiff::Timestamp;
 use tokio::runtime::Handle;
@@ -257,7 +257,7 @@ impl Objects {
             Some(Reply { status: 416, .. }) => Ok(Some(Bytes::new())),
             Some(reply) if reply.is_archived() => Err(Error::Damaged {
                 key: key.to_owned(),
-                how: "is archived, and cannot be read until the store has brought it back",
+                how: Damage::Archived,
             }),
             Some(reply) => Ok(Some(reply.accepted(&self.client.bucket, &format!("read {key}"))?.body)),
         }
@@ -333,7 +333,7 @@ impl Objects {
             .await?;
         let reply: Reply = reply.ok_or_else(|| Error::Damaged {
             key: key.to_owned(),
-            how: "is missing",
+            how: Damage::Missing,
         })?;
         // To shorten a lock is refused.
         if !reply.is_ok() && self.locked_until(key, &["COMPLIANCE"]).await? >= Some(until) {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, copy_salvaged};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
@@ -82,16 +83,13 @@ impl ClusterSite {
         Ok((labels, copy))
     }
 
-    /// Engines of an earlier release would not keep the fence, and make the first call fail.
+    /// Engines of an earlier release would not keep the fence.
     fn admit(&self, volume: &str, mut update: Labels) -> Result<()> {
-        let request: api::ProtectVolumeRequest = api::ProtectVolumeRequest {
-            name: volume.to_owned(),
-            ..Default::default()
-        };
-        self.cluster
-            .call(&format!("cannot copy volume '{volume}'"), async |client| {
-                client.protect_volume(request.clone()).await
-            })?;
+        if let Some(engine) = self.cluster.engine_without(Feature::Copies)? {
+            return Err(Error::Failed(format!(
+                "cannot copy volume '{volume}': engine '{engine}' is of an earlier release: upgrade it first"
+            )));
+        }
         update.extend(self.copy.clone().map(|copy| (COPY.to_owned(), copy)));
         self.cluster.label(volume, update)
     }

@@ -11,7 +11,9 @@ mod rehearse;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use cairn_api::{control as api, labels, quota};
+use cairn_api::compat::is_unsupported;
+use cairn_api::reason::Reason;
+use cairn_api::{control as api, labels};
 use cairn_backup_core::format::{BackupId, Id, Manifest};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use cairn_backup_store::random;
@@ -62,14 +64,11 @@ pub fn release(repository: &Repository, hold: &Hold) {
 
 /// Whether a creation that ended so has surely made no volume with its hold. After any other error one may be there, and in use.
 pub fn is_refusal(status: &Status) -> bool {
-    quota::is_exceeded(status.message())
+    Reason::of(status).is_some()
+        || is_unsupported(status.code())
         || matches!(
             status.code(),
-            Code::AlreadyExists
-                | Code::FailedPrecondition
-                | Code::InvalidArgument
-                | Code::NotFound
-                | Code::Unimplemented
+            Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound
         )
 }
 
@@ -85,11 +84,7 @@ pub fn within(zones: &str) -> Option<api::VolumeTerms> {
 /// have to be enough for a restore.
 pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
     match create(name) {
-        Err(Error::Failed(why))
-            if !name.is_empty() && why.contains("the key service (") && why.contains(") refuses: ") =>
-        {
-            create("")
-        }
+        Err(Error::Refused(Reason::KeyRefused, _)) if !name.is_empty() => create(""),
         made => made,
     }
 }
@@ -174,13 +169,7 @@ mod tests {
 
     #[test]
     fn a_quota_has_surely_made_no_volume_but_overload_may_have() {
-        assert!(is_refusal(&Status::resource_exhausted(quota::exceeded(
-            "shop",
-            quota::VOLUMES,
-            1,
-            Some(1),
-            1
-        ))));
+        assert!(is_refusal(&Reason::QuotaExceeded.refusal("no more")));
         assert!(!is_refusal(&Status::resource_exhausted("too many calls")));
     }
 }

@@ -12,7 +12,7 @@ use crate::context::Context;
 const QUESTION_TIME_MAX: Duration = Duration::from_millis(2500);
 
 /// The name of each node that is not gone, and whether it is silent now. Empty if no engine answers.
-pub(super) async fn silences(context: &Context, addresses: &[String], was_calm: bool) -> Vec<(String, bool)> {
+pub(crate) async fn silences(context: &Context, addresses: &[String], was_calm: bool) -> Vec<(String, bool)> {
     let views: Vec<ClusterStatus> = views(context, addresses, was_calm).await;
     let nodes = views
         .iter()

@@ -1,25 +1,23 @@
 //! Client-side safety checks for engines of an earlier release, on node removal and on changing a disk's pool.
 //!
 //! Such an engine ignores the request field that asks for the check, even if it only forwards the request. So during a
-//! rolling upgrade the CLI checks instead.
+//! rolling upgrade the CLI checks instead. Until 551ba86.
 
 use cairn_api::control::{ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replica, Volume};
+use cairn_api::features::Feature;
 use tonic::Response;
 
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 
-/// The version of the catalogue's rules from which engines make these checks.
-const RULES: u32 = 6;
-
 /// Refuses to remove a silent node without which a volume has no quorum.
-pub(super) async fn check_removal(context: &Context, node: &str, doing: &str) -> Result<(), CliError> {
+pub(crate) async fn check_removal(context: &Context, node: &str, doing: &str) -> Result<(), CliError> {
     let cluster: ClusterStatus = context.cluster().await?;
     let has_earlier: bool = cluster
         .nodes
         .iter()
         .flat_map(|own| &own.info)
-        .any(|info| info.rules < RULES);
+        .any(|info| !Feature::Placement.is_in(info.rules));
     let silent = cluster
         .nodes
         .iter()
@@ -54,11 +52,11 @@ fn needs(volume: &Volume, node_id: &str) -> bool {
 }
 
 /// Refuses to ask an engine for a change of pool that would take the request for one to add the device, and format it.
-pub(super) async fn check_pool_change(context: &Context, address: &str, doing: &str) -> Result<(), CliError> {
+pub(crate) async fn check_pool_change(context: &Context, address: &str, doing: &str) -> Result<(), CliError> {
     let ask =
         async |client: &mut cairn_client::Client| client.get_node(GetNodeRequest {}).await.map(Response::into_inner);
     let info: NodeInfo = context.engines.ask(address, doing, ask).await?;
-    if info.rules >= RULES {
+    if Feature::Placement.is_in(info.rules) {
         return Ok(());
     }
     Err(CliError::new(

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::control::ClusterStatus;
 
 use super::permits::{NodeView, Verdict};
-use crate::quorums;
+use crate::compat::quorums;
 
 /// Decides about each node, by its name.
 pub(super) fn decide(cluster: &ClusterStatus, nodes: &[NodeView]) -> BTreeMap<String, Verdict> {

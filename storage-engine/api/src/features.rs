@@ -1,0 +1,63 @@
+//! Features that every engine of a cluster must have before they are used.
+//!
+//! Each engine reports the version of the catalogue's rules that it applies. A client reads the versions in the cluster's status, so it
+//! never has to find out with a call that fails.
+
+/// The version of the catalogue's rules in this release.
+pub const RULES: u32 = 10;
+
+/// Something that engines have from one version of the rules on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// Nodes whose names have dots, or that have no disk.
+    DottedNames,
+    /// Changes of a volume's replica count, and deleting a volume while its snapshots stay.
+    ReplicaCounts,
+    /// Disks that are declared lost, and whose replicas are rebuilt on several others.
+    LostDisks,
+    /// Drains, zones, labels, the cancellation of a move, and log compaction.
+    Drains,
+    /// Volumes whose origin is a backup.
+    Restores,
+    /// Stored pools and replica counts, rebuilds of clones, and the cancellation of several moves.
+    Placement,
+    /// The salvage of volumes.
+    Salvage,
+    /// Shared attachments, iSCSI exports and persistent reservations.
+    Sharing,
+    /// The bin, recovery points and reverts.
+    Undo,
+    /// The fence of a standby volume.
+    Copies,
+    /// Tenants, quotas, usage, cold data, and keys in AWS KMS.
+    Tenancy,
+    /// The step `Joined` of a move.
+    JoinedStep,
+    /// Limited and paused rebuilds.
+    RebuildLimits,
+    /// Salvages that clones do not block: their snapshots can be lost, and their sources regrow.
+    SalvageWithClones,
+}
+
+impl Feature {
+    /// Whether an engine with this version of the rules has it.
+    pub const fn is_in(self, rules: u32) -> bool {
+        rules >= self.since()
+    }
+
+    /// The first version of the rules that has it.
+    pub const fn since(self) -> u32 {
+        match self {
+            Self::DottedNames => 1,
+            Self::ReplicaCounts => 2,
+            Self::LostDisks => 3,
+            Self::Drains => 4,
+            Self::Restores => 5,
+            Self::Placement | Self::Salvage => 6,
+            Self::Sharing => 7,
+            Self::Undo | Self::Copies => 8,
+            Self::Tenancy | Self::JoinedStep => 9,
+            Self::RebuildLimits | Self::SalvageWithClones => 10,
+        }
+    }
+}
