@@ -6,7 +6,7 @@ use crate::args::{
 };
 use crate::commands::{
     access, add, attach, backup, bin, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
-    replicas, revert, salvage, scrub, snapshot, tenant, terms, usage, volume, watch,
+    replicas, revert, salvage, scrub, snapshot, tenant, usage, volume, watch,
 };
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -136,10 +136,10 @@ async fn run_volume(context: &Context, global: &GlobalArgs, command: &VolumeComm
         VolumeCommand::Repair(args) => backup::repair(global, args),
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
         VolumeCommand::Undelete(args) => bin::undelete(context, args, false).await,
-        VolumeCommand::Set(args) => terms::set(context, args).await,
+        VolumeCommand::Set(args) => volume::set(context, &args.name, &args.settings.0).await,
         VolumeCommand::Sleep { name, to } => backup::sleep(global, name, to.as_deref()),
         VolumeCommand::Wake(args) => backup::wake(global, &args.name),
-        VolumeCommand::Protect(args) => revert::protect(context, args).await,
+        VolumeCommand::Protect(args) => volume::set(context, &args.name, &args.settings.0).await,
         VolumeCommand::Points(args) => revert::points(context, &args.name).await,
         VolumeCommand::Revert(args) => revert::run(context, args).await,
         VolumeCommand::Export(args) if args.iscsi => iscsi::export(context, args).await,

@@ -152,7 +152,7 @@ impl Engines {
         let request = UpdateVolumeRequest {
             name: volume.name.clone(),
             labels,
-            strict_spread: None,
+            ..Default::default()
         };
         let update = |mut client: Client, request| async move { client.update_volume(request).await };
         self.call(request, update).await.map(drop)

@@ -4,19 +4,18 @@
 //! part of a block is a read-modify-write in the engine's gateway, which locks the block against the other writes of the one client that
 //! has the volume. Concurrent writes to different sectors of a block therefore all stay.
 //!
-//! Nodes find the size in the volume context, which is immutable and needs no request to an engine. The volume's label keeps it for
+//! Nodes find the size in the volume context, which is immutable and needs no request to an engine. The volume's settings keep it for
 //! clones, snapshots and backups, since CSI passes no context of a source. A copy of a volume with small sectors has them too, whatever
 //! its class says: its content may be unusable otherwise. A raw copy keeps either size, since partition tables count in sectors.
 
 use std::collections::HashMap;
 
+use cairn_api::spec::VolumeSpec;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 /// The class parameter, and the key in a volume's context.
 pub(crate) const SECTOR_SIZE: &str = "sectorSize";
-/// The volume's label.
-pub(crate) const LABEL: &str = cairn_backup::SECTOR_SIZE_LABEL;
 
 /// Ordered by size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -40,9 +39,12 @@ impl SectorSize {
             .find(|size| size.bytes().to_string() == text)
     }
 
-    /// By the value of a volume's [`LABEL`].
-    pub(crate) fn of_label(value: Option<&String>) -> Self {
-        value.and_then(|text| Self::parse(text)).unwrap_or_default()
+    pub(crate) fn of_spec(spec: &VolumeSpec) -> Self {
+        if spec.sector_size == Some(Self::Small.bytes()) {
+            Self::Small
+        } else {
+            Self::Native
+        }
     }
 
     /// Of a volume in a class of this size, whose source has that one.
@@ -50,7 +52,7 @@ impl SectorSize {
         source.map_or(self, |source| if is_raw { source } else { self.min(source) })
     }
 
-    /// For a label or a context, which leave the default out.
+    /// For a context, which leaves the default out.
     pub(crate) fn unless_default(self) -> String {
         match self {
             Self::Small => self.bytes().to_string(),

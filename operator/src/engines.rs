@@ -154,39 +154,9 @@ fn node_of(spec: &PodSpec) -> Option<String> {
     spec.node_name.clone().or_else(meant)
 }
 
-/// The unit of Kubernetes' smallest quantities.
-pub(crate) const MILLI: &str = "m";
-
-/// A quantity as Kubernetes writes it, such as `1500m` or `2Gi`, in thousandths. What is smaller is left off.
+/// A Kubernetes quantity in thousandths. Larger than any machine is large enough.
 pub(crate) fn thousandths(quantity: &str) -> Option<u64> {
-    let digits = quantity.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let factor: u64 = match &quantity[digits.len()..] {
-        MILLI => 1,
-        "" => 1000,
-        "k" => 1_000_000,
-        "M" => 1_000_000_000,
-        "G" => 1_000_000_000_000,
-        "T" => 1_000_000_000_000_000,
-        "Ki" => 1000 << 10,
-        "Mi" => 1000 << 20,
-        "Gi" => 1000 << 30,
-        "Ti" => 1000 << 40,
-        _ => return None,
-    };
-    let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
-    let part = &part[..part.len().min(3)];
-    let fraction = match part {
-        "" => 0,
-        part => part.parse::<u64>().ok()? * factor / 10_u64.pow(u32::try_from(part.len()).ok()?),
-    };
-    // Larger than any machine is large enough.
-    Some(
-        whole
-            .parse::<u64>()
-            .ok()?
-            .saturating_mul(factor)
-            .saturating_add(fraction),
-    )
+    cairn_api::units::thousandths(quantity).map(|amount| u64::try_from(amount).unwrap_or(u64::MAX))
 }
 
 /// Why no node takes the pod.

@@ -7,8 +7,8 @@ use cairn_api::units::ByteSize;
 use cairn_backup::{BackupPath, Filter, parse_instant};
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::settings::{Restore, SettingFlags};
 use super::values::{parse_period, parse_size};
-use super::volume::parse_replicas;
 
 /// What can be done with backups.
 #[derive(Subcommand, Debug)]
@@ -309,21 +309,9 @@ pub struct RestoreArgs {
     /// Which backups.
     #[command(flatten)]
     pub choice: ChoiceArgs,
-    /// Replica count: 1, 3 or 5 [default: that of the original volume]
-    #[arg(long, value_parser = parse_replicas)]
-    pub replicas: Option<u32>,
-    /// The pool of the new volume
-    #[arg(long, default_value = "default")]
-    pub pool: String,
-    /// Whether the new volume is encrypted [default: like the original volume]
-    #[arg(long, value_name = "BOOL")]
-    pub encrypted: Option<bool>,
-    /// Its master key [default: that of the original volume if this cluster has it, or else the default key]
-    #[arg(long, value_name = "NAME")]
-    pub key_name: Option<String>,
-    /// Keep its replicas in these zones, separated by commas; '' for any [default: those of the original volume]
-    #[arg(long, value_name = "ZONES")]
-    pub zones: Option<String>,
+    /// The settings in which the new volume differs from the original.
+    #[command(flatten)]
+    pub settings: SettingFlags<Restore>,
     /// Only create the volume. On Kubernetes, Cairn's pods fetch its data. Elsewhere, reads wait until you run the
     /// command again without this flag
     #[arg(long)]

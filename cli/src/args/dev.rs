@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use cairn_api::spec::syntax::{Replicas, Syntax as _};
 use cairn_api::units::ByteSize;
 use clap::Args;
 
@@ -43,6 +44,6 @@ pub struct DevArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse_size, requires = "volume")]
     pub volume_size: Option<ByteSize>,
     /// Replicas of that volume [default: 3, or 1 with fewer than three engines]
-    #[arg(long, value_name = "COUNT", requires = "volume", value_parser = super::volume::parse_replicas)]
+    #[arg(long, value_name = "COUNT", requires = "volume", value_parser = Replicas::parse)]
     pub replicas: Option<u32>,
 }

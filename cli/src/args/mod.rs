@@ -12,6 +12,7 @@ mod key;
 mod migrate;
 mod node;
 mod preflight;
+pub mod settings;
 mod snapshot;
 mod tenant;
 mod undo;
@@ -40,12 +41,12 @@ pub use snapshot::{
     Compared, SnapshotArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs,
     SnapshotListArgs, volume_and_snapshot,
 };
-pub use tenant::{Grouping, QuotaArgs, SetArgs, TenantCommand, TermsFlags, UsageArgs};
+pub use tenant::{Grouping, QuotaArgs, TenantCommand, UsageArgs};
 pub use undo::{BinCommand, ProtectArgs, RevertArgs, UndeleteArgs, UndeleteClaimsArgs, UndoArgs};
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
-    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, ExportArgs, LimitArgs, LimitFlags, MoveArgs,
-    NameArgs, ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeRepairArgs, VolumeSalvageArgs,
+    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, ExportArgs, LimitArgs, MoveArgs, NameArgs,
+    ReplicasArgs, ResizeArgs, SetArgs, VolumeCommand, VolumeRepairArgs, VolumeSalvageArgs,
 };
 pub use watch::{AuditArgs, DashboardArgs, ReportArgs};
 
@@ -183,6 +184,7 @@ pub enum OutputFormat {
 
 /// The nouns.
 #[derive(Subcommand, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Command {
     /// Check the cluster's health, and list each problem with its remedy
     ///

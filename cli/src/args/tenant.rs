@@ -1,12 +1,10 @@
-//! Arguments for tenants, their volumes' terms, and usage reports.
+//! Arguments for tenants and usage reports.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use cairn_api::units::ByteSize;
 use clap::{Args, Subcommand};
 
-use super::values::parse_period;
 use super::volume::Ceiling;
 
 /// `cairn tenant …`
@@ -70,45 +68,6 @@ pub struct QuotaArgs {
     pub capacity: Vec<(String, Ceiling)>,
 }
 
-/// A volume's terms.
-#[derive(Args, Debug, Clone, Default)]
-pub struct TermsFlags {
-    /// The tenant that it counts for; '' for none
-    #[arg(long, value_name = "NAME")]
-    pub tenant: Option<String>,
-    /// Keep all replicas in these zones, separated by commas; '' for any
-    #[arg(long, value_name = "ZONES")]
-    pub zones: Option<String>,
-    /// With `follow`, a replica moves to the node that uses the volume
-    #[arg(long, value_parser = ["preferred", "follow"])]
-    pub locality: Option<String>,
-    /// Move it to this pool while it is idle
-    #[arg(long, value_name = "POOL", requires = "cold_after")]
-    pub cold_pool: Option<String>,
-    /// After so long without a request; 0 for never
-    #[arg(long, value_name = "TIME", value_parser = parse_period)]
-    pub cold_after: Option<Duration>,
-    /// Let it sleep in this backup target while it is unused. This needs `cairn backup serve`
-    #[arg(long, value_name = "TARGET", requires = "sleep_after")]
-    pub sleep_target: Option<String>,
-    /// After so long without a client; 0 for never
-    #[arg(long, value_name = "TIME", value_parser = parse_period)]
-    pub sleep_after: Option<Duration>,
-}
-
-/// Arguments of `cairn volume set`.
-#[derive(Args, Debug, Clone)]
-pub struct SetArgs {
-    /// The volume
-    pub name: String,
-    /// A label for `cairn usage --by label:KEY`; an empty value removes it; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
-    pub label: Vec<(String, String)>,
-    /// Its terms.
-    #[command(flatten)]
-    pub terms: TermsFlags,
-}
-
 /// What a usage report has a row for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grouping {
@@ -155,16 +114,6 @@ fn parse_capacity(text: &str) -> Result<(String, Ceiling), String> {
         Some((pool, size)) => (cairn_api::quota::capacity_in(pool), parse_bytes(size)?),
         None => (cairn_api::quota::CAPACITY.to_owned(), parse_bytes(text)?),
     })
-}
-
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.starts_with(cairn_api::labels::OWN_PREFIX) => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(format!(
-            "write KEY=VALUE, with a key that does not begin with {}",
-            cairn_api::labels::OWN_PREFIX
-        )),
-    }
 }
 
 fn parse_month(text: &str) -> Result<u32, String> {

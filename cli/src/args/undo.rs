@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 
+use super::settings::{Protect, SettingFlags};
 use super::values::parse_period;
 
 /// `cairn bin …`
@@ -46,12 +46,9 @@ pub struct UndeleteArgs {
 pub struct ProtectArgs {
     /// The volume
     pub name: String,
-    /// How long it and its snapshots stay in the bin, from 0 to 365d. An encrypted volume keeps its key there
-    #[arg(long, value_name = "TIME", value_parser = parse_period, group = "setting")]
-    pub bin: Option<Duration>,
-    /// Whether it gets a recovery point every minute; off drops those that it has
-    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true, group = "setting")]
-    pub points: Option<bool>,
+    /// Its settings.
+    #[command(flatten)]
+    pub settings: SettingFlags<Protect>,
 }
 
 /// Arguments of `cairn volume revert`.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_api::units::{BLOCK_BYTES, ByteSize, parse_time};
+use cairn_api::spec::syntax::{Size, Syntax as _};
+use cairn_api::units::{ByteSize, parse_time};
 
 use super::ENGINE_DEFAULT;
 
@@ -18,26 +19,7 @@ const VALIDITY_MAX: Duration = Duration::from_secs(7 * 86_400);
 /// # Errors
 /// A sentence for the user.
 pub fn parse_size(text: &str) -> Result<ByteSize, String> {
-    let size: ByteSize = text
-        .parse()
-        .map_err(|error: cairn_api::units::ParseSizeError| error.to_string())?;
-    if size.0 == 0 {
-        return Err("the size cannot be 0 bytes: give at least 4KiB".to_owned());
-    }
-    if !size.0.is_multiple_of(BLOCK_BYTES) {
-        let below = size.0 / BLOCK_BYTES * BLOCK_BYTES;
-        let above = below.saturating_add(BLOCK_BYTES);
-        let near = if below == 0 {
-            format!("{above}")
-        } else {
-            format!("{below} or {above}")
-        };
-        return Err(format!(
-            "{} bytes are not a multiple of the block of {BLOCK_BYTES}: try {near}",
-            size.0
-        ));
-    }
-    Ok(size)
+    Size::parse(text).map(ByteSize)
 }
 
 /// Reads a time of up to ten years.

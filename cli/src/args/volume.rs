@@ -1,12 +1,12 @@
 //! `cairn volume …`.
 
-use cairn_api::limits::VolumeLimits;
+use cairn_api::spec::syntax::{Replicas, Syntax as _};
 use cairn_api::units::ByteSize;
 use cairn_backup::BackupPath;
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand};
 
 use super::backup::ChoiceArgs;
-use super::tenant::{SetArgs, TermsFlags};
+use super::settings::{CloneVolume, Create, Limit, Set, SettingFlags};
 use super::undo::{ProtectArgs, RevertArgs, UndeleteArgs};
 use super::{RewrapArgs, parse_size};
 
@@ -16,7 +16,7 @@ pub enum VolumeCommand {
     /// Create a volume and wait until it is ready
     ///
     /// The command is idempotent. It fails with a conflict if the name exists with another size, replica count or
-    /// encryption setting.
+    /// encryption setting, or differs in a setting that you name.
     #[command(after_help = "Examples:
   cairn volume create data --size 10GiB
   cairn volume create scratch --size 1TiB --replicas 1
@@ -30,6 +30,7 @@ pub enum VolumeCommand {
     /// not affect the other. Cairn then flattens the clone in the background, which makes it independent of its source.
     /// You can write to the source or delete it at any time.
     ///
+    /// It has all the settings of its source, except those that you name. It can be larger, but not smaller.
     /// A clone of an encrypted volume uses the same data key, wrapped separately. The command is idempotent.
     #[command(after_help = "Examples:
   cairn volume clone data data-test                   of the volume as it is now
@@ -123,7 +124,7 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:
   cairn volume protect data --points on --bin 7d")]
     Protect(ProtectArgs),
-    /// Change a volume's tenant, labels, zones, locality or policy for cold data
+    /// Change a volume's settings, all or none: tenant, labels, limits, protection, zones, locality or policy for cold data
     #[command(after_help = "Examples:
   cairn volume set data --tenant shop --label team=payments
   cairn volume set data --cold-pool hdd --cold-after 14d")]
@@ -203,46 +204,15 @@ pub struct NameArgs {
 pub struct CreateArgs {
     /// Name of the volume: 1 to 253 characters from a-z, 0-9, '-', '.' and '_'
     pub name: String,
-    /// Size, a multiple of 4KiB; volumes are thin-provisioned, so only written data uses space
-    #[arg(long, value_parser = parse_size)]
-    pub size: ByteSize,
-    /// Replica count, each on a different node: 1, 3 or 5; the volume is available while it has a quorum
-    #[arg(long, default_value = "3", value_parser = parse_replicas)]
-    pub replicas: u32,
-    /// The pool to place the replicas in; `cairn disk pools` lists the pools [default: default]
-    #[arg(long)]
-    pub pool: Option<String>,
+    /// Its settings.
+    #[command(flatten)]
+    pub settings: SettingFlags<Create>,
     /// Place one replica on this node (data locality); if several are named, on the first with enough free space
     #[arg(long, value_name = "NODE")]
     pub near: Vec<String>,
-    /// How replicas are spread across zones, or across racks if there is only one zone
-    #[arg(long, value_enum, default_value = "best")]
-    pub spread: Spread,
-    /// The volume's IOPS and bandwidth limits.
-    #[command(flatten)]
-    pub limits: LimitFlags,
-    /// Encrypt the volume with AES-256-XTS and its own data key, which the key service in the engines' `[encryption]`
-    /// wraps
-    #[arg(long)]
-    pub encrypted: bool,
-    /// The master key that wraps the data key, instead of the default one
-    #[arg(long, value_name = "NAME", requires = "encrypted")]
-    pub key_name: Option<String>,
     /// Return as soon as the cluster has accepted the volume
     #[arg(long)]
     pub no_wait: bool,
-    /// Its terms.
-    #[command(flatten)]
-    pub terms: TermsFlags,
-}
-
-/// How replicas are spread.
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spread {
-    /// Best effort: spread as far as possible now, and further when that becomes possible.
-    Best,
-    /// Fail or wait rather than let the quorum depend on one zone or rack.
-    Strict,
 }
 
 /// Arguments of `cairn volume move`.
@@ -275,15 +245,9 @@ pub struct CloneArgs {
     pub source: String,
     /// Name of the clone: 1 to 253 characters from a-z, 0-9, '-', '.' and '_'
     pub name: String,
-    /// Size, a multiple of 4KiB, to make the clone larger than its source
-    #[arg(long, value_parser = parse_size)]
-    pub size: Option<ByteSize>,
-    /// The volume's IOPS and bandwidth limits.
+    /// Its settings.
     #[command(flatten)]
-    pub limits: LimitFlags,
-    /// The master key that wraps the clone's data key, instead of the source's master key
-    #[arg(long, value_name = "NAME")]
-    pub key_name: Option<String>,
+    pub settings: SettingFlags<CloneVolume>,
     /// Return as soon as the cluster has accepted the clone
     #[arg(long)]
     pub no_wait: bool,
@@ -292,18 +256,14 @@ pub struct CloneArgs {
     pub wait: bool,
 }
 
-/// A volume's IOPS and bandwidth limits. A limit that is not given stays unchanged.
+/// Arguments of `cairn volume set`.
 #[derive(Args, Debug, Clone)]
-pub struct LimitFlags {
-    /// IOPS limit: 10 to 10000000, or `none`
-    #[arg(long, value_name = "COUNT", value_parser = parse_iops)]
-    pub iops: Option<Ceiling>,
-    /// Bandwidth limit in bytes per second, reads and writes combined: 1MiB to 1TiB, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = parse_bandwidth)]
-    pub bandwidth: Option<Ceiling>,
-    /// Burst credit that an idle volume can accumulate, as a time at its limits: 0s to 60s [default: 100ms]
-    #[arg(long, value_name = "TIME", value_parser = parse_burst)]
-    pub burst: Option<u32>,
+pub struct SetArgs {
+    /// The volume
+    pub name: String,
+    /// Its settings.
+    #[command(flatten)]
+    pub settings: SettingFlags<Set>,
 }
 
 /// A limit, or that there is none.
@@ -315,9 +275,9 @@ pub struct Ceiling(pub Option<u64>);
 pub struct LimitArgs {
     /// The volume
     pub name: String,
-    /// The volume's IOPS and bandwidth limits.
+    /// Its settings.
     #[command(flatten)]
-    pub limits: LimitFlags,
+    pub settings: SettingFlags<Limit>,
 }
 
 /// Arguments of `cairn volume resize`.
@@ -365,7 +325,7 @@ pub struct ReplicasArgs {
     /// The volume
     pub name: String,
     /// The number of replicas: 1, 3 or 5
-    #[arg(long, value_parser = parse_replicas)]
+    #[arg(long, value_parser = Replicas::parse)]
     pub count: u32,
     /// Return as soon as the cluster has accepted the count
     #[arg(long)]
@@ -449,69 +409,4 @@ pub struct DetachArgs {
     /// Detach even if the attached node is alive; its writes then fail
     #[arg(long)]
     pub force: bool,
-}
-
-fn ceiling(text: &str, read: impl Fn(&str) -> Result<VolumeLimits, String>) -> Result<VolumeLimits, String> {
-    if text.trim().eq_ignore_ascii_case("none") {
-        return Ok(VolumeLimits::default());
-    }
-    let limits = read(text)?;
-    limits
-        .check()
-        .map_err(|error| format!("{}; write `none` to lift it", error.rule))?;
-    Ok(limits)
-}
-
-pub(super) fn parse_iops(text: &str) -> Result<Ceiling, String> {
-    let read = |text: &str| {
-        let iops = text.trim().parse();
-        let iops = iops.map_err(|_| format!("'{text}' is not a valid number of IOPS"))?;
-        Ok(VolumeLimits {
-            iops: Some(iops),
-            ..VolumeLimits::default()
-        })
-    };
-    ceiling(text, read).map(|limits| Ceiling(limits.iops))
-}
-
-pub(super) fn parse_bandwidth(text: &str) -> Result<Ceiling, String> {
-    let read = |text: &str| {
-        // A rate may be written as one.
-        let size: ByteSize = text
-            .trim()
-            .trim_end_matches("/s")
-            .parse()
-            .map_err(|error: cairn_api::units::ParseSizeError| error.to_string())?;
-        Ok(VolumeLimits {
-            bytes_per_s: Some(size.0),
-            ..VolumeLimits::default()
-        })
-    };
-    ceiling(text, read).map(|limits| Ceiling(limits.bytes_per_s))
-}
-
-pub(super) fn parse_burst(text: &str) -> Result<u32, String> {
-    let refuse = || format!("'{text}' is not a time: write a whole number and a unit, such as 100ms or 2s, up to 60s");
-    let (digits, milliseconds) = match (text.strip_suffix("ms"), text.strip_suffix('s')) {
-        (Some(digits), _) => (digits, 1),
-        (None, Some(digits)) => (digits, 1000),
-        (None, None) => return Err(refuse()),
-    };
-    let count: u32 = digits.trim().parse().map_err(|_| refuse())?;
-    let burst_ms = count.checked_mul(milliseconds).ok_or_else(refuse)?;
-    let limits = VolumeLimits {
-        burst_ms,
-        ..VolumeLimits::default()
-    };
-    limits.check().map_err(|error| error.rule)?;
-    Ok(burst_ms)
-}
-
-pub(super) fn parse_replicas(text: &str) -> Result<u32, String> {
-    match text {
-        "1" => Ok(1),
-        "3" => Ok(3),
-        "5" => Ok(5),
-        _ => Err("a volume has 1, 3 or 5 replicas".to_owned()),
-    }
 }

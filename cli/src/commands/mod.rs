@@ -22,7 +22,6 @@ pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod tenant;
-pub(crate) mod terms;
 pub(crate) mod usage;
 pub(crate) mod volume;
 mod wait;

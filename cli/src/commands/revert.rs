@@ -8,7 +8,7 @@ use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
 
 use super::volume::{request_volume, wait_until_ready};
-use crate::args::{ProtectArgs, RevertArgs};
+use crate::args::RevertArgs;
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::moments;
@@ -185,21 +185,4 @@ pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError
         previous_revision,
         rollout_point: Point::of(rollout.point).map(Point::name),
     })
-}
-
-pub(crate) async fn protect(context: &Context, args: &ProtectArgs) -> Result<(), CliError> {
-    let request: control::ProtectVolumeRequest = control::ProtectVolumeRequest {
-        name: args.name.clone(),
-        bin_s: args.bin.map(|time| time.as_secs()),
-        recovery_points: args.points,
-        claim_manifest: None,
-    };
-    let volume: control::Volume = context
-        .engines
-        .call(&format!("cannot change volume '{}'", args.name), async |client| {
-            client.protect_volume(request.clone()).await
-        })
-        .await?
-        .into_inner();
-    show(context, &volume).await
 }

@@ -30,6 +30,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
         volume: volume.clone(),
         name: name.clone(),
         freeze: freeze(args).into(),
+        ..Default::default()
     };
     let what = format!("cannot make snapshot '{name}' of volume '{volume}'");
     let created = context.engines.call(&what, async |client| {

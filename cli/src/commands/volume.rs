@@ -3,16 +3,15 @@
 use cairn_api::control::{self, VolumeState};
 use cairn_api::features::Feature;
 use cairn_api::reason::Reason;
-use cairn_client::Pauses;
+use cairn_api::spec::VolumeSpec;
+use cairn_client::{Client, Pauses};
 use tonic::Response;
 
 use super::wait;
 use crate::context::{Context, list_volumes_remedy};
 use cairn_api::units::ByteSize;
 
-use crate::args::{
-    CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, ResizeArgs, Spread, volume_and_snapshot,
-};
+use crate::args::{CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, ResizeArgs, volume_and_snapshot};
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
@@ -22,28 +21,13 @@ use crate::views::{
 
 /// `cairn volume create`.
 pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
-    let request = control::CreateVolumeRequest {
-        source_backup: String::new(),
-        restore_bytes: 0,
-        source_volume: String::new(),
-        source_snapshot: String::new(),
-        name: args.name.clone(),
-        size_bytes: args.size.0,
-        replicas: args.replicas,
-        limits: limits_of(&args.limits),
-        encrypted: args.encrypted,
-        key_name: args.key_name.clone().unwrap_or_default(),
-        pool: args.pool.clone().unwrap_or_default(),
+    let mut spec: VolumeSpec = args.settings.0.clone();
+    spec.replicas = spec.replicas.or(VolumeSpec::defaults().replicas);
+    let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
-        strict_spread: args.spread == Spread::Strict,
-        terms: super::terms::of_creation(context, &args.terms).await?,
+        ..spec.creation(&args.name, &VolumeSpec::default())
     };
-    if request.strict_spread {
-        context
-            .require(Feature::Drains, "cannot spread a volume strictly")
-            .await?;
-    }
     let created = request_volume(context, &request).await?;
     let volume = if args.no_wait {
         created
@@ -59,15 +43,9 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
 pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), CliError> {
     let (source_volume, source_snapshot) = volume_and_snapshot(&args.source)?;
     let request = control::CreateVolumeRequest {
-        name: args.name.clone(),
-        size_bytes: args.size.map_or(0, |size| size.0),
-        replicas: 0,
-        limits: limits_of(&args.limits),
-        encrypted: false,
-        key_name: args.key_name.clone().unwrap_or_default(),
         source_volume: source_volume.to_owned(),
         source_snapshot: source_snapshot.unwrap_or_default().to_owned(),
-        ..control::CreateVolumeRequest::default()
+        ..args.settings.0.creation(&args.name, &VolumeSpec::default())
     };
     let mut volume = request_volume(context, &request).await?;
     if !args.no_wait {
@@ -99,9 +77,13 @@ pub(crate) async fn request_volume(
     context: &Context,
     request: &control::CreateVolumeRequest,
 ) -> Result<control::Volume, CliError> {
+    let doing: String = format!("cannot create volume '{}'", request.name);
+    if request.terms.is_some() || request.strict_spread {
+        context.require(Feature::Tenancy, &doing).await?;
+    }
     let volume: control::Volume = context
         .engines
-        .call(&format!("cannot create volume '{}'", request.name), async |client| {
+        .call(&doing, async |client| {
             client.create_volume(request.clone()).await.map(Response::into_inner)
         })
         .await?;
@@ -113,7 +95,15 @@ pub(crate) async fn request_volume(
             volume.name
         ));
     }
-    Ok(volume)
+    match request.settings.as_ref().filter(|_| !volume.settings_applied) {
+        None => Ok(volume),
+        Some(settings) => {
+            let named: VolumeSpec = VolumeSpec::read_known(&settings.named);
+            let doing: String = format!("volume '{}' is created, but lacks some settings", volume.name);
+            let complete = async |client: &mut Client| cairn_client::compat::complete(client, &volume, &named).await;
+            Ok(context.engines.call(&doing, complete).await?.into_inner())
+        }
+    }
 }
 
 /// Waits until every replica of `volume` is made and one of them leads.
@@ -141,40 +131,38 @@ fn missing_for_ready(volume: &control::Volume) -> Option<String> {
     })
 }
 
-/// What a new volume may be asked for, if that was said.
-fn limits_of(flags: &LimitFlags) -> Option<control::VolumeLimits> {
-    let is_any = flags.iops.is_some() || flags.bandwidth.is_some() || flags.burst.is_some();
-    is_any.then(|| control::VolumeLimits {
-        iops: flags.iops.and_then(|ceiling| ceiling.0).unwrap_or_default(),
-        bytes_per_s: flags.bandwidth.and_then(|ceiling| ceiling.0).unwrap_or_default(),
-        burst_ms: flags.burst,
-    })
-}
-
 /// `cairn volume limit`.
 pub(crate) async fn limit(context: &Context, args: &LimitArgs) -> Result<(), CliError> {
-    let (name, flags) = (&args.name, &args.limits);
-    if limits_of(flags).is_none() {
+    if args.settings.0.is_empty() {
         return Err(CliError::new(
             Kind::Usage,
-            format!("no limit was given for volume '{name}'"),
+            format!("no limit was given for volume '{}'", args.name),
             "name at least one of --iops, --bandwidth and --burst; `cairn volume show` shows the current limits",
         ));
     }
-    let request = control::LimitVolumeRequest {
-        name: name.clone(),
-        iops: flags.iops.map(|ceiling| ceiling.0.unwrap_or_default()),
-        bytes_per_s: flags.bandwidth.map(|ceiling| ceiling.0.unwrap_or_default()),
-        burst_ms: flags.burst,
-    };
-    let volume = context
+    set(context, &args.name, &args.settings.0).await
+}
+
+/// `cairn volume set`, and the commands that take some of its flags.
+pub(crate) async fn set(context: &Context, name: &str, change: &VolumeSpec) -> Result<(), CliError> {
+    if change.is_empty() {
+        return Err(CliError::new(
+            Kind::Usage,
+            "no change is named",
+            "cairn volume set --help",
+        ));
+    }
+    let volume: control::Volume = context
         .engines
-        .call(&format!("cannot limit volume '{name}'"), async |client| {
-            client.limit_volume(request.clone()).await.map(Response::into_inner)
+        .call(&format!("cannot change volume '{name}'"), async |client| {
+            cairn_client::settings::update(client, name, change).await
         })
         .await
-        .map_err(list_volumes_remedy)?;
-    wait_until_heard(context, name, volume.revision).await?;
+        .map_err(list_volumes_remedy)?
+        .into_inner();
+    if change.limits().is_some() {
+        wait_until_heard(context, name, volume.revision).await?;
+    }
     context
         .output
         .show(&VolumeView::new(&volume, &context.node_names().await))
@@ -186,6 +174,7 @@ pub(crate) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), C
     let request = control::ResizeVolumeRequest {
         name: name.clone(),
         size_bytes: args.size.0,
+        ..Default::default()
     };
     let accepted = context
         .engines

@@ -197,8 +197,9 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
-    async fn update_volume(&self, _: Request<UpdateVolumeRequest>) -> Answer<Volume> {
-        Err(Status::unimplemented(""))
+    /// As the previous release, which ignores `settings`.
+    async fn update_volume(&self, request: Request<UpdateVolumeRequest>) -> Answer<Volume> {
+        Ok(Response::new(self.enter()?.volume(&request.get_ref().name)?.clone()))
     }
 
     async fn explain_volume(&self, _: Request<ExplainVolumeRequest>) -> Answer<Explanation> {

@@ -22,7 +22,7 @@ use super::jobs::Jobs;
 use super::size::signed;
 use crate::engine::Engines;
 use crate::protocol::csi;
-use crate::sector::{self, SectorSize};
+use crate::sector::SectorSize;
 
 /// The parameter of a snapshot class.
 pub(super) const TARGET: &str = "target";
@@ -140,7 +140,7 @@ impl Backups {
         let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
-            let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
+            let sector_size: SectorSize = SectorSize::of_spec(&cairn_backup::settings::of_backup(&manifest.subject));
             // The caller may have given up.
             let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
             match repository.check_restorable(&id, &manifest) {

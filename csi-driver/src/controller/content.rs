@@ -13,7 +13,7 @@ use super::{ControllerService, backups, required};
 use crate::capability::Use;
 use crate::protocol::csi::VolumeContentSource;
 use crate::protocol::csi::volume_content_source::Type;
-use crate::sector::{self, SectorSize};
+use crate::sector::SectorSize;
 use crate::topology;
 
 /// What a volume is made of.
@@ -82,7 +82,7 @@ impl Source {
                 let sector_size: Option<SectorSize> = match service.engines.volume(&id.volume).await {
                     // A deleted volume shows no labels, so the class decides.
                     Err(status) if status.code() == Code::NotFound => None,
-                    volume => Some(SectorSize::of_label(volume?.labels.get(sector::LABEL))),
+                    volume => Some(SectorSize::of_spec(&(&volume?).into())),
                 };
                 Ok(Some(Self {
                     sector_size,
@@ -100,7 +100,7 @@ impl Source {
                     .volume(required("source volume id", &source.volume_id)?)
                     .await?;
                 Ok(Some(Self {
-                    sector_size: Some(SectorSize::of_label(volume.labels.get(sector::LABEL))),
+                    sector_size: Some(SectorSize::of_spec(&(&volume).into())),
                     nodes: topology::with_data(&volume).cloned().collect(),
                     name: volume.name.clone(),
                     volume: volume.name,

@@ -27,6 +27,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use cairn_api::control as api;
+use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use tonic::{Code, Request, Response, Status};
 
@@ -115,8 +116,11 @@ impl ControllerService {
         let given = given.ok_or_else(|| Status::invalid_argument("the volume's name is missing"))?;
         let (uses, is_shared): (Vec<Use>, bool) = self.uses(&request.volume_capabilities)?;
         let mut parameters = Parameters::read(&request.parameters)?;
-        parameters.change(&request.mutable_parameters)?;
-        topology::narrow_zones(&mut parameters.terms.zones, request.accessibility_requirements.as_ref())?;
+        parameters.spec = parameters::attributes(&request.mutable_parameters)?.or(&parameters.spec);
+        topology::narrow_zones(
+            parameters.spec.zones.get_or_insert_default(),
+            request.accessibility_requirements.as_ref(),
+        )?;
         for wanted in &uses {
             wanted.access.mkfs_options(&parameters.mkfs_options)?;
         }
@@ -136,31 +140,24 @@ impl ControllerService {
             None => range.smallest()?,
         };
         let of = source.clone().unwrap_or_default();
-        parameters.encrypted |= of.was_encrypted;
+        *parameters.spec.encrypted.get_or_insert_default() |= of.was_encrypted;
         let is_raw: bool = uses.iter().any(|wanted| matches!(wanted.access, Access::Block));
-        parameters.sector_size = parameters.sector_size.for_copy_of(of.sector_size, is_raw);
+        parameters.spec.sector_size = Some(parameters.sector_size().for_copy_of(of.sector_size, is_raw).bytes());
+        parameters.check_features(&self.engines).await?;
+        let spec: VolumeSpec = parameters.spec_for(size_bytes);
         let wanted = api::CreateVolumeRequest {
-            name: names::volume(given),
-            size_bytes,
-            replicas: parameters.replicas,
-            limits: Some(parameters.limits(size_bytes)),
-            encrypted: parameters.encrypted,
-            pool: parameters.pool.clone(),
             source_volume: of.volume,
             source_snapshot: of.snapshot,
             near_only: is_local && !near.is_empty(),
             near,
-            strict_spread: parameters.strict_spread,
-            key_name: parameters.key_name.clone(),
-            terms: parameters.agreed_terms(&self.engines).await?,
-            ..api::CreateVolumeRequest::default()
+            ..spec.creation(&names::volume(given), &VolumeSpec::default())
         };
-        let make = |wanted| self.make_volume(wanted, &range, source.as_ref(), &parameters);
+        let make = |wanted| self.make_volume(wanted, &range, source.as_ref(), &spec);
         let volume: api::Volume = match of.backup {
             Some(backup) => self.backups.restore(backup, wanted, make).await?,
             None => make(wanted).await?,
         };
-        self.complete(&volume, &parameters).await?;
+        crate::compat::complete(&self.engines, &volume, &spec).await?;
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
             capacity_bytes: signed(volume.size_bytes),
@@ -177,9 +174,9 @@ impl ControllerService {
         wanted: api::CreateVolumeRequest,
         range: &Range,
         source: Option<&Source>,
-        parameters: &Parameters,
+        spec: &VolumeSpec,
     ) -> Result<api::Volume, Status> {
-        let (name, size_bytes): (String, u64) = (wanted.name.clone(), wanted.size_bytes);
+        let name: String = wanted.name.clone();
         let made = self
             .engines
             .call(wanted, |mut client, request| async move {
@@ -194,7 +191,7 @@ impl ControllerService {
                     Some(source) => source.is_of(&there),
                     None => there.origin.is_none(),
                 };
-                if !range.has(there.size_bytes) || !is_of || !is_same(&there, parameters, size_bytes) {
+                if !range.has(there.size_bytes) || !is_of || !is_same(&there, spec) {
                     return Err(status);
                 }
                 there
@@ -301,6 +298,7 @@ impl ControllerService {
         let request = api::ResizeVolumeRequest {
             name: id.to_owned(),
             size_bytes: wanted,
+            ..Default::default()
         };
         // The limits come first: a quota may refuse either step, and only they can be taken back.
         let expanded = async {
@@ -333,11 +331,11 @@ fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> 
         .map(|bytes| (parameters::GROW_UP_TO.to_owned(), bytes.to_string()));
     [
         options,
-        (SECTOR_SIZE.to_owned(), parameters.sector_size.unless_default()),
+        (SECTOR_SIZE.to_owned(), parameters.sector_size().unless_default()),
     ]
     .into_iter()
     .chain(growth)
-    .chain((parameters.recovery_points == Some(true)).then(|| (RECOVERY_POINTS.to_owned(), "true".to_owned())))
+    .chain((parameters.spec.points == Some(true)).then(|| (RECOVERY_POINTS.to_owned(), "true".to_owned())))
     .chain(is_shared.then(|| (SHARED_FILESYSTEM.to_owned(), "true".to_owned())))
     .filter(|(_, value)| !value.is_empty())
     .collect()
@@ -353,17 +351,15 @@ fn told(volume: api::Volume) -> csi::Volume {
 }
 
 /// Whether a volume that is there is what the class asks for, its size aside.
-fn is_same(there: &api::Volume, parameters: &Parameters, size_bytes: u64) -> bool {
-    let limits = there.limits.unwrap_or_default();
-    let wanted = parameters.limits(size_bytes);
-    there.replicas.len() == usize::try_from(parameters.replicas).unwrap_or(usize::MAX)
+fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
+    let differences: VolumeSpec = spec.changes_from(&there.into());
+    differences.replicas.is_none()
         // A clone is encrypted if its source is.
-        && (there.encryption.is_some() == parameters.encrypted || there.origin.is_some())
-        && (limits.iops, limits.bytes_per_s) == (wanted.iops, wanted.bytes_per_s)
-        // An engine that knows no pools has one.
-        && (there.pool == parameters.pool || there.pool.is_empty())
-        && there.terms.as_ref().is_none_or(|terms| terms.tenant == parameters.terms.tenant && terms.zones == parameters.terms.zones)
-        && there.encryption.as_ref().is_none_or(|own| ["", &own.key_name].contains(&parameters.key_name.as_str()))
+        && (differences.encrypted.is_none() || there.origin.is_some())
+        && (differences.iops, differences.bandwidth) == (None, None)
+        && (differences.pool.is_none() || spec.pool.as_ref() == Some(&there.pool))
+        && (there.terms.is_none() || (differences.tenant.is_none() && differences.zones.is_none()))
+        && differences.key_name.is_none_or(|name| name.is_empty())
 }
 
 /// A field that must be there.

@@ -68,7 +68,7 @@ impl ControllerService {
             .volume_capabilities
             .iter()
             .all(|wanted| self.uses(std::slice::from_ref(wanted)).is_ok());
-        let replicas = parameters.replicas;
+        let replicas: u32 = parameters.spec.replicas.unwrap_or(1);
         let node = request.accessible_topology.as_ref().and_then(topology::node);
         let near = node.filter(|_| parameters.is_local).cloned().unwrap_or_default();
         let is_near = !near.is_empty();
@@ -79,7 +79,9 @@ impl ControllerService {
             Err(status) if status.code() == Code::NotFound && is_near => Vec::new(),
             reply => reply?.pools,
         };
-        let pool = pools.into_iter().find(|pool| pool.name == parameters.pool && can);
+        let pool = pools
+            .into_iter()
+            .find(|pool| Some(&pool.name) == parameters.spec.pool.as_ref() && can);
         let pool = pool.unwrap_or_default();
         let free = pool.capacity_bytes.saturating_sub(pool.used_bytes) / u64::from(replicas);
         let largest = pool.largest_volume_bytes;

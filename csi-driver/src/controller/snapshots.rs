@@ -149,6 +149,7 @@ impl ControllerService {
             volume: id.volume.clone(),
             name: id.name.clone(),
             freeze: freeze.into(),
+            ..Default::default()
         };
         let made = self
             .engines

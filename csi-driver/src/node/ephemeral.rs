@@ -15,12 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::spec::VolumeSpec;
+use cairn_api::units::ByteSize;
 use tonic::{Code, Status};
 
 use super::busy::Busy;
 use super::volume;
 use crate::capability::{Access, Use};
-use crate::controller::parameters::{Parameters, bytes};
+use crate::controller::parameters::Parameters;
 use crate::device::Devices;
 use crate::engine::Engines;
 use crate::names;
@@ -63,17 +65,13 @@ impl Inline {
             ));
         }
         let (parameters, size_bytes) = read(context)?;
-        let request = api::CreateVolumeRequest {
-            name: name.to_owned(),
-            size_bytes,
-            replicas: parameters.replicas,
-            limits: Some(parameters.limits(size_bytes)),
-            encrypted: parameters.encrypted,
-            pool: parameters.pool.clone(),
-            strict_spread: parameters.strict_spread,
-            terms: parameters.agreed_terms(&self.engines).await?,
-            ..api::CreateVolumeRequest::default()
+        // A pod's author must not keep space beyond the pod's life.
+        let spec: VolumeSpec = VolumeSpec {
+            bin_s: None,
+            points: None,
+            ..parameters.spec_for(size_bytes)
         };
+        let request: api::CreateVolumeRequest = spec.creation(name, &VolumeSpec::default());
         let staging = self.dir.join(name);
         let noted = fs::create_dir_all(&staging).and_then(|()| match pod_of(target) {
             Some(pod) => fs::write(self.note(name), pod.as_os_str().as_encoded_bytes()),
@@ -96,7 +94,7 @@ impl Inline {
             &staging,
             &written,
             &parameters.mkfs_options,
-            parameters.sector_size,
+            parameters.sector_size(),
         )
         .await?;
         volume::publish(&self.devices, name, &staging, target, wanted).await
@@ -176,7 +174,9 @@ fn failed(path: &Path, error: &io::Error) -> Status {
 fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> {
     let mut parameters = context.clone();
     let size = parameters.remove(SIZE);
-    let size = size.as_deref().map_or(Some(SIZE_BYTES_DEFAULT), bytes);
+    let size = size
+        .as_deref()
+        .map_or(Some(SIZE_BYTES_DEFAULT), |text| Some(text.parse::<ByteSize>().ok()?.0));
     let size = size
         .filter(|size| *size > 0)
         .and_then(|size| size.checked_next_multiple_of(4096));
@@ -185,13 +185,7 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
     })?;
     let parameters = Parameters::read(&parameters)?;
     // A pod's author must not choose another team's key, pool or target.
-    if !parameters.key_name.is_empty()
-        || parameters.terms
-            != (api::VolumeTerms {
-                tenant: parameters.terms.tenant.clone(),
-                ..Default::default()
-            })
-    {
+    if parameters.names_key() || parameters.has_policies() {
         return Err(Status::invalid_argument(
             "keyName, zones, locality \"follow\" and cold data need a class: use a generic ephemeral volume",
         ));

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_api::units::MILLI;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
 use crate::directories;
-use crate::engines::{CONFIG_ANNOTATION, EnginePod, MILLI, TEMPLATE_ANNOTATION, data_setting, network_in};
+use crate::engines::{CONFIG_ANNOTATION, EnginePod, TEMPLATE_ANNOTATION, data_setting, network_in};
 use crate::hash::hash;
 use crate::pods;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_api::units::ByteSize;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
@@ -82,23 +83,7 @@ impl Selector {
 
 /// A size as Kubernetes writes it.
 pub(crate) fn bytes(text: &str) -> Option<i64> {
-    let end = text.find(|char: char| !char.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(end);
-    let factor: i64 = match unit {
-        "" => 1,
-        "k" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        "P" => 1_000_000_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        "Pi" => 1 << 50,
-        _ => return None,
-    };
-    digits.parse::<i64>().ok()?.checked_mul(factor)
+    i64::try_from(text.parse::<ByteSize>().ok()?.0).ok()
 }
 
 /// Whether the whole text matches a pattern in which `*` stands for anything.

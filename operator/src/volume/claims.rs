@@ -117,7 +117,7 @@ impl Claims {
         let request = UpdateVolumeRequest {
             name: volume.name.clone(),
             labels,
-            strict_spread: None,
+            ..Default::default()
         };
         let updated = heard
             .engines(context)

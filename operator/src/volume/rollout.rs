@@ -107,7 +107,7 @@ pub(super) async fn note(
     let request: UpdateVolumeRequest = UpdateVolumeRequest {
         name: volume.name.clone(),
         labels: HashMap::from([(ROLLOUT.to_owned(), rollout.to_label())]),
-        strict_spread: None,
+        ..Default::default()
     };
     engines
         .renewed()

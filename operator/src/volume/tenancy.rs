@@ -77,7 +77,7 @@ async fn label(
     let request: UpdateVolumeRequest = UpdateVolumeRequest {
         name: volume.name.clone(),
         labels,
-        strict_spread: None,
+        ..Default::default()
     };
     heard
         .engines(context)

@@ -4,7 +4,7 @@
 //! never has to find out with a call that fails.
 
 /// The version of the catalogue's rules in this release.
-pub const RULES: u32 = 10;
+pub const RULES: u32 = 11;
 
 /// Something that engines have from one version of the rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +37,8 @@ pub enum Feature {
     RebuildLimits,
     /// Salvages that clones do not block: their snapshots can be lost, and their sources regrow.
     SalvageWithClones,
+    /// Atomic updates of several settings, and steps of Cairn's own that no quota or label limit refuses.
+    Spec,
 }
 
 impl Feature {
@@ -58,6 +60,7 @@ impl Feature {
             Self::Undo | Self::Copies => 8,
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
+            Self::Spec => 11,
         }
     }
 }

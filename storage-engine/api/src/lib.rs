@@ -20,5 +20,6 @@ pub mod limits;
 pub mod quota;
 pub mod reason;
 pub mod reserved;
+pub mod spec;
 pub mod units;
 pub mod volume_device;

@@ -30,42 +30,64 @@ impl fmt::Display for Lba {
     }
 }
 
-/// A number of bytes. Parses `4096`, `4KiB`, `8GiB`, `8Gi`, `1TiB` (powers of 1024) and `8GB` (powers of 1000).
+/// A number of bytes. Parses `4096`, `4KiB`, `1.5GiB`, `8Gi` (powers of 1024), `8GB` and `8G` (powers of 1000).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ByteSize(pub u64);
 
 /// Why a size could not be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is not a size: write a whole number and a unit, such as 4096, 64MiB, 8GiB or 1TB")]
+#[error("'{text}' is not a size: write a number and a unit, such as 4096, 64MiB, 8GiB or 1TB")]
 pub struct ParseSizeError {
     /// What was given.
     pub text: String,
 }
 
 const BINARY_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-const DECIMAL_UNITS: [(&str, u64); 4] = [
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
+/// Without the `B` that may follow them.
+const PREFIXES: [(&str, u128); 11] = [
+    ("", 1),
+    ("k", 1000),
+    ("M", 1000_u128.pow(2)),
+    ("G", 1000_u128.pow(3)),
+    ("T", 1000_u128.pow(4)),
+    ("P", 1000_u128.pow(5)),
+    ("Ki", 1 << 10),
+    ("Mi", 1 << 20),
+    ("Gi", 1 << 30),
+    ("Ti", 1 << 40),
+    ("Pi", 1 << 50),
 ];
+/// The suffix of Kubernetes' smallest quantities.
+pub const MILLI: &str = "m";
+
+/// A size, or a quantity as Kubernetes writes it, such as `1500m` or `2Gi`, in thousandths. What is smaller is left off.
+pub fn thousandths(text: &str) -> Option<u128> {
+    let text: &str = text.trim();
+    let number: &str = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let factor: u128 = match &text[number.len()..] {
+        MILLI => 1,
+        unit => {
+            let prefix: &str = unit.strip_suffix('B').unwrap_or(unit);
+            PREFIXES.iter().find(|(own, _)| *own == prefix)?.1 * 1000
+        }
+    };
+    let (whole, fraction): (&str, &str) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let divisor: u128 = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let digits: u128 = [whole, fraction].concat().parse().ok().filter(|_| !whole.is_empty())?;
+    Some(digits.checked_mul(factor)? / divisor)
+}
 
 impl FromStr for ByteSize {
     type Err = ParseSizeError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refuse = || ParseSizeError { text: text.to_owned() };
-        let trimmed = text.trim();
-        let kubernetes = BINARY_UNITS.map(|(unit, bytes)| (unit.trim_end_matches('B'), bytes));
-        let (digits, unit_bytes) = BINARY_UNITS
-            .iter()
-            .chain(&kubernetes)
-            .chain(&DECIMAL_UNITS)
-            .find_map(|(unit, bytes)| trimmed.strip_suffix(unit).map(|rest| (rest, *bytes)))
-            .unwrap_or((trimmed.strip_suffix('B').unwrap_or(trimmed), 1));
-        let count: u64 = digits.trim().parse().map_err(|_| refuse())?;
-        count.checked_mul(unit_bytes).map(Self).ok_or_else(refuse)
+        // Whoever writes `500m` for a size means `500M`, and not half a byte.
+        thousandths(text)
+            .filter(|_| !text.trim().ends_with(MILLI))
+            .and_then(|amount| u64::try_from(amount.div_ceil(1000)).ok())
+            .map(Self)
+            .ok_or_else(|| ParseSizeError { text: text.to_owned() })
     }
 }
 
@@ -110,6 +132,16 @@ pub fn parse_time(text: &str) -> Option<Duration> {
     count.checked_mul(milliseconds).map(Duration::from_millis)
 }
 
+/// A time in the largest unit that states it exactly, as [`parse_time`] reads it.
+pub fn time_text(time: Duration) -> String {
+    let exact = TIME_UNITS.iter().rev().find_map(|(unit, milliseconds)| {
+        let milliseconds: u128 = u128::from(*milliseconds);
+        (!time.is_zero() && time.as_millis().is_multiple_of(milliseconds))
+            .then(|| format!("{}{unit}", time.as_millis() / milliseconds))
+    });
+    exact.unwrap_or_else(|| "0s".to_owned())
+}
+
 /// A number with its noun, for a message: `1 volume`, `2 volumes`.
 pub fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -128,6 +160,10 @@ mod tests {
             ("8Gi", 8 << 30),
             ("1TB", 1_000_000_000_000),
             ("7B", 7),
+            ("1.5Gi", 3 << 29),
+            ("1.5 GiB", 3 << 29),
+            ("500M", 500_000_000),
+            ("2Pi", 2 << 50),
         ] {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
         }
@@ -135,7 +171,18 @@ mod tests {
 
     #[test]
     fn a_size_that_cannot_be_read_is_named() {
-        for text in ["", "GiB", "-1", "1.5GiB", "9999999999TiB", "4kib", "4i"] {
+        for text in [
+            "",
+            "GiB",
+            "-1",
+            "1,5GiB",
+            "1.2.3G",
+            ".5G",
+            "500m",
+            "9999999999TiB",
+            "4kib",
+            "4i",
+        ] {
             let error = text.parse::<ByteSize>().unwrap_err();
             assert_eq!(error.text, text);
         }

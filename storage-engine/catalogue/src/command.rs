@@ -1,5 +1,7 @@
 //! The commands that change the catalogue.
 
+use std::collections::BTreeMap;
+
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
@@ -117,6 +119,10 @@ pub enum Command {
     Undo(UndoCommand),
     /// Terms, quotas, usage and cold data.
     Tenancy(Box<TenancyCommand>),
+    /// Changes several settings of a volume, all or none. It needs version 11 of the rules.
+    Update(Box<Update>),
+    /// A step of one of Cairn's own procedures. It counts for quotas, but none refuses it. It needs version 11 of the rules.
+    Exempt(Box<Command>),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.
@@ -159,6 +165,25 @@ pub struct LimitChange {
     pub bytes_per_s: Option<Option<u64>>,
     /// Milliseconds' worth of both.
     pub burst_ms: Option<u32>,
+}
+
+/// A change of the settings that move no data. What is absent stays as it is.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Update {
+    /// The volume.
+    pub group: GroupId,
+    /// The terms that it must still have, and its new ones.
+    pub terms: Option<(Terms, Terms)>,
+    /// Its QoS limits.
+    pub limits: LimitChange,
+    /// Its time in the bin; `Some(None)` for the engines' default.
+    pub bin_s: Option<Option<u64>>,
+    /// Whether it gets recovery points.
+    pub points: Option<bool>,
+    /// Whether it is spread strictly.
+    pub is_strict: Option<bool>,
+    /// Labels to set, also Cairn's own; an empty value removes one.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// What a clone is asked to be made of.

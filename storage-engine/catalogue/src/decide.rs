@@ -12,7 +12,7 @@ use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     bin, cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, history,
     lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, salvage, settings, sharing, snapshots, terms,
-    tiers, usage, volumes,
+    tiers, update, usage, volumes,
 };
 use crate::quota;
 use crate::undo::{SnapshotKind, UndoCommand};
@@ -27,6 +27,8 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
 fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
     match command {
         Command::Tenancy(command) => decide_on_tenancy(catalogue, command),
+        Command::Update(change) => update::decide(catalogue, change),
+        Command::Exempt(command) => dispatch(catalogue, command),
         Command::FoundCluster {
             id,
             name,

@@ -74,7 +74,7 @@ pub use catalogue::Catalogue;
 pub use change::{Change, Decision, Outcome, Refusal, all_records, carry_out};
 pub use command::{
     Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand, Sleep,
-    SnapshotCommand, Source, TenancyCommand,
+    SnapshotCommand, Source, TenancyCommand, Update,
 };
 pub use commands::policy::LABELS_MAX;
 pub use decide::decide;

@@ -156,8 +156,13 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
             volume.limits = quota.complete(volume.limits);
         }
     }
-    // These only record what is there already.
-    if matches!(command, Command::Salvage(_)) || matches!(tenancy, Some(TenancyCommand::SetTerms(..))) {
+    // A salvage and a change of tenant only record what is there already.
+    let is_exempt: bool = match command {
+        Command::Salvage(_) | Command::Exempt(_) => true,
+        Command::Update(update) => update.terms.as_ref().is_some_and(|(from, to)| from.tenant != to.tenant),
+        _ => matches!(tenancy, Some(TenancyCommand::SetTerms(..))),
+    };
+    if is_exempt {
         return Ok(());
     }
     let of = |sum: &Use, resource: &str| sum.get(resource).copied().unwrap_or(0);

@@ -4,6 +4,7 @@
 
 mod attach;
 pub mod bootstrap;
+pub mod compat;
 mod engines;
 mod failure;
 pub mod joining;
@@ -11,7 +12,9 @@ pub mod nbd;
 pub mod problems;
 pub mod regions;
 pub mod revert;
+pub mod settings;
 pub mod sysfs;
+mod transport;
 pub mod tunnel;
 mod waiting;
 pub mod watch;
@@ -20,4 +23,5 @@ pub use attach::attach_from;
 pub use engines::NO_QUORUM;
 pub use engines::{ANSWER_BYTES_MAX, Client, Engines};
 pub use failure::{Failure, Kind, exit_code, report};
+pub use transport::Transport;
 pub use waiting::{Pauses, Silence, Waiting};

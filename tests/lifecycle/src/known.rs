@@ -21,24 +21,9 @@ pub(crate) struct Known {
 #[rustfmt::skip]
 pub(crate) const KNOWN: &[Known] = &[
     Known {
-        what: "a clone, a restore or a standby lacks its source's settings",
-        rule: Rule::Settings, operations: &[Clone, CloneSnapshot, Restore, RestoreNoWait, Round, Promote, ForcePromote], states: &[],
-        example: &[(West, ProtectBin), (West, CopyCreate), (West, Round), (East, Round)],
-    },
-    Known {
         what: "all is well although a quota is exhausted",
         rule: Rule::Diagnosis, operations: &[SetQuota], states: &[],
         example: &[(West, SetTenant), (West, SetQuota)],
-    },
-    Known {
-        what: "Cairn's own labels count against a volume's limit",
-        rule: Rule::Refused, operations: &[CopyCreate, Round, Demote, Promote, ForcePromote, CopyDelete, Release], states: &[State::FullLabels],
-        example: &[(West, FillLabels), (West, CopyCreate)],
-    },
-    Known {
-        what: "a demotion that fails for a label leaves the volume fenced",
-        rule: Rule::Status, operations: &[Demote, Promote, ForcePromote, Round], states: &[State::FullLabels],
-        example: &[(West, CopyCreate), (West, Round), (East, Round), (West, FillLabels), (West, Demote)],
     },
     Known {
         what: "a copy accepts a volume that is not fully restored",
@@ -51,11 +36,6 @@ pub(crate) const KNOWN: &[Known] = &[
         example: &[(West, Sleep), (West, Unexport)],
     },
     Known {
-        what: "a quota refuses a step of a failover",
-        rule: Rule::Refused, operations: &[Round, Promote, ForcePromote], states: &[State::AtQuota],
-        example: &[(West, SetTenant), (West, CopyCreate), (West, Round), (East, Round), (West, SetQuota), (West, Demote), (West, Promote)],
-    },
-    Known {
         what: "an iSCSI export outlives the fence of a former primary",
         rule: Rule::Export, operations: &[Round, Demote, Promote, ForcePromote, CopyCreate, CopySet, CopyDelete], states: &[State::Exported],
         example: &[(West, CopyCreate), (West, Round), (West, Export), (East, ForcePromote), (West, Round)],
@@ -64,11 +44,6 @@ pub(crate) const KNOWN: &[Known] = &[
         what: "a volume that was deleted while it was exported comes back attached",
         rule: Rule::Status, operations: &[Undelete, UndeleteAs], states: &[State::Exported],
         example: &[(West, Export), (West, DeleteForce), (West, Undelete)],
-    },
-    Known {
-        what: "a refused `volume set` is half applied",
-        rule: Rule::Settings, operations: &[SetBoth], states: &[State::FullLabels],
-        example: &[(West, FillLabels), (West, SetBoth)],
     },
     Known {
         what: "a revert that reuses the name of its undo snapshot succeeds, and reverts nothing",

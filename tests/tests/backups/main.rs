@@ -19,6 +19,7 @@ mod records;
 mod refusals;
 mod repair;
 mod salvage;
+mod settings;
 mod sharing;
 mod sites;
 mod sleep;

@@ -76,12 +76,6 @@ fn a_primary_that_was_salvaged_while_open_is_never_taken_for_a_standby() -> Resu
         salvage_from_first(east.cluster, &["data"])?;
         let label = |cluster: &Cluster, number: usize| typed(cluster, &format!("volume set wal --label key{number}=x"));
         ensure!((0..=16).any(|number| label(east.cluster, number).is_err()));
-        refused(
-            cairn(east.cluster, "volume salvage wal --yes"),
-            1,
-            &["16 labels", "--label KEY="],
-        )?;
-        typed(east.cluster, "volume set wal --label key0= --label key1= --label key2=")?;
         typed(east.cluster, "volume salvage wal --yes")?;
         east.copy("demote s3/shop --force").ok()?;
         let released: Value = east.copy("release data wal --yes").ok()?.json()?;

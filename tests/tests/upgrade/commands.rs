@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, rot, s3, wait};
+use serde_json::Value;
 
 use crate::fleet::{Release, TIMEOUT, await_healthy, cairn, json, with_cluster};
 use crate::inventory::Inventory;
@@ -72,6 +73,60 @@ fn the_old_command_neither_restores_nor_collects_a_backup_that_lacks_blocks() ->
         ensure!(fails(cluster, "backup restore vault/v new")?.contains("the rest is restored"));
         ensure!(Client::connect(&cluster.engines[0].nbd_unix(), "new")?.read(4096, 4096)? == rot::marked(2));
         Ok(())
+    })
+}
+
+#[test]
+fn the_new_command_gives_old_engines_every_setting() -> Result<()> {
+    with_cluster(Release::Old, |cluster| {
+        cluster.use_binaries(&Release::New.binaries()?);
+        let shown = |volume: &Value| {
+            let fields = ["/bin_s", "/recovery_points", "/labels/team", "/tenant", "/limits/iops"];
+            fields
+                .map(|field| volume.pointer(field).unwrap_or(&Value::Null).to_string())
+                .join(" ")
+        };
+        let create: &str = "volume create v --size 1Mi --bin 1m --points on --label team=red --tenant shop --iops 500";
+        let created: String = shown(&json(cluster, create)?);
+        ensure!(created == r#"60 true "red" "shop" 500"#, "{created}");
+        let change: &str = "volume set v --bin 2m --points off --label team= --tenant lab --iops 600";
+        let changed: String = shown(&json(cluster, change)?);
+        ensure!(changed == r#"120 null null "lab" 600"#, "{changed}");
+        cairn(cluster, CHANGES[0])?;
+        cairn(cluster, "backup create v --to vault")?;
+        cairn(cluster, "backup restore vault/v restored")?;
+        ensure!(shown(&cluster.volume("restored")?) == changed);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_fails_over_between_the_releases_and_the_new_side_keeps_its_settings() -> Result<()> {
+    with_cluster(Release::New, |new| {
+        with_cluster(Release::Old, |old| {
+            let target: String = format!(
+                "backup target add vault dir {0}/vault --recovery-key-file {0}/key",
+                new.dir().display()
+            );
+            [&*new, &*old]
+                .iter()
+                .try_for_each(|site| cairn(site, &target).map(drop))?;
+            cairn(new, "volume create v --size 1Mi --bin 30d --tenant shop")?;
+            cairn(new, "copy create vault/shop v")?;
+            for (number, (from, to)) in (1..).zip([(&*new, &*old), (&*old, &*new)]) {
+                let mut client: Client = Client::connect(&from.engines[0].nbd_unix(), "v")?;
+                client.write(0, &rot::marked(number))?;
+                client.disconnect()?;
+                cairn(from, "copy run vault/shop --once")?;
+                cairn(to, "copy run vault/shop --once")?;
+                cairn(from, "copy demote vault/shop --force")?;
+                cairn(to, "copy promote vault/shop")?;
+                ensure!(Client::connect(&to.engines[0].nbd_unix(), "v")?.read(0, 4096)? == rot::marked(number));
+            }
+            let volume: Value = new.volume("v")?;
+            ensure!(volume["bin_s"] == 30 * 86_400 && volume["tenant"] == "shop", "{volume}");
+            Ok(())
+        })
     })
 }
 

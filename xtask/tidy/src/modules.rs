@@ -65,7 +65,7 @@ const COMMANDS_ROWS: Rows = &[
     &["deletion", "drains", "policy", "sharing", "terms", "usage"],
     &["salvage", "snapshots"],
     &["bin", "clones", "group_snapshots", "history"],
-    &["volumes"],
+    &["update", "volumes"],
     &["cancellation", "moves", "replicas", "tiers"],
     &["corrections", "replacement"],
     &["departures", "lost_disks"],

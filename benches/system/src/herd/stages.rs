@@ -310,7 +310,7 @@ impl Herd {
             let request = api::UpdateVolumeRequest {
                 name: name.clone(),
                 labels: [("change".to_owned(), number.to_string())].into(),
-                strict_spread: None,
+                ..Default::default()
             };
             self.runtime.block_on(self.client.clone().update_volume(request))?;
             sleep(CHANGE_PAUSE);

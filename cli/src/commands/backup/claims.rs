@@ -106,7 +106,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         origin_of(&made)
             .filter(|origin| origin.backup == id)
             .ok_or_else(|| taken(&new))?;
-        cluster.keep_sector_size(&new, &labels).map_err(told)?;
+        cluster.keep_sector_size(&made, &labels).map_err(told)?;
         if !args.no_wait {
             fill(&cluster, &repository, &made, args)?;
         }

@@ -1,8 +1,9 @@
 //! `cairn backup restore`.
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
-use cairn_api::labels::KEY_NAME;
-use cairn_backup::restore::{hold, is_whole, origin_of, under_key_or_default, within};
+use cairn_api::spec::VolumeSpec;
+use cairn_backup::restore::{hold, is_whole, origin_of, under_key_or_default};
+use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Origin, Repository, check_name};
 
 use super::job::{Job, told};
@@ -13,7 +14,7 @@ use crate::output::remark;
 use crate::progress::ByteBar;
 use crate::views::{LackingView, RestoredView};
 
-const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --encrypted and --key-name make another kind of volume than was backed up";
+const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --tenant, --encrypted and --key-name make another kind of volume than was backed up";
 
 pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &RestoreArgs) -> Result<(), CliError> {
     check_name("volume", new).map_err(told)?;
@@ -45,7 +46,9 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     {
         return Err(taken(new));
     }
-    cluster.keep_sector_size(new, &manifest.subject.labels).map_err(told)?;
+    cluster
+        .keep_sector_size(&volume, &manifest.subject.labels)
+        .map_err(told)?;
     if manifest.subject.cluster != cluster.id() {
         remark(&format!(
             "{} is a backup of another cluster, {}.",
@@ -92,38 +95,56 @@ pub(super) fn create(
     if args.no_wait {
         repository.check_restorable(id, &manifest).map_err(told)?;
     }
-    let like: CreateVolumeRequest = Cluster::volume_for(id, &manifest, new);
-    let encrypted: bool = args.encrypted.unwrap_or(like.encrypted || args.key_name.is_some());
+    let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &manifest, &args.settings.0);
     let attempt = |key_name: &str| {
         let (hold, warning): (Hold, Option<String>) = hold(repository, id)?;
         warning.inspect(|warning| remark(&format!("warning: {warning}")));
+        let named: VolumeSpec = VolumeSpec {
+            key_name: Some(key_name.to_owned()),
+            ..named.clone()
+        };
         let wanted: CreateVolumeRequest = CreateVolumeRequest {
-            replicas: args.replicas.unwrap_or(like.replicas),
-            encrypted,
-            key_name: key_name.to_owned(),
-            pool: args.pool.clone(),
-            terms: args.zones.as_deref().map_or_else(|| like.terms.clone(), within),
-            ..like.clone()
+            restore_bytes: manifest.data_bytes(),
+            ..named.creation(new, &inherited)
         };
         cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted)
     };
-    let own: &str = manifest
-        .subject
-        .labels
-        .get(KEY_NAME)
-        .filter(|_| encrypted && args.key_name.is_none())
-        .map_or("", String::as_str);
-    let made: Volume = args
+    let own: &str = inherited.key_name.as_deref().unwrap_or_default();
+    let made: Volume = named
         .key_name
         .as_deref()
         .map_or_else(|| under_key_or_default(own, attempt), attempt)
         .map_err(|error| told(error).with_remedy(OTHER_KIND))?;
-    if !own.is_empty() && made.encryption.as_ref().is_some_and(|key| key.key_name != own) {
+    let made: Volume = cluster.complete(made, &named).map_err(told)?;
+    let mut lacking: VolumeSpec = inherited.changes_from(&VolumeSpec::from(&made));
+    if lacking.key_name.take().is_some() && !own.is_empty() {
         remark(&format!(
             "warning: volume '{new}' has the default master key, since {own:?} is not usable here"
         ));
     }
+    if !lacking.is_empty() {
+        remark(&format!(
+            "warning: this cluster cannot give volume '{new}' these settings of the original: {lacking}"
+        ));
+    }
     Ok(made)
+}
+
+/// The settings that a restored volume must have, and those that it gets if the cluster allows them.
+fn settings(id: &BackupId, manifest: &Manifest, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
+    let (always, placement): (VolumeSpec, VolumeSpec) = of_backup(&manifest.subject).by_inheritance();
+    // Fewer replicas or other zones than the original had are the user's decision.
+    let kept: VolumeSpec = VolumeSpec {
+        size_bytes: Some(id.size_bytes),
+        replicas: placement.replicas,
+        zones: placement.zones.clone(),
+        encrypted: always.encrypted.map(|was| was || flags.key_name.is_some()),
+        ..always
+    };
+    let named: VolumeSpec = flags.clone().or(&kept);
+    let mut inherited: VolumeSpec = placement.only(|setting| (setting.get)(&named).is_none());
+    inherited.key_name.take_if(|_| named.encrypted != Some(true));
+    (named, inherited)
 }
 
 pub(super) fn fill(

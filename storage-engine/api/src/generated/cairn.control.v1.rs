@@ -52,7 +52,7 @@ pub struct NodeInfo {
     /// Of the catalogue that it knows: 1 with names of nodes that have dots, and nodes without disks; 2 with volumes whose number of replicas
     /// changes, and that are deleted while their snapshots stay; 3 with disks that are given up because they are gone; 4 with drains,
     /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts;
-    /// 10 with limits on rebuilds, and with salvages that clones do not hold up.
+    /// 10 with limits on rebuilds, and with salvages that clones do not hold up; 11 with atomic updates of a volume's settings.
     #[prost(uint32, tag = "71")]
     pub rules: u32,
     /// by its configuration
@@ -574,7 +574,7 @@ pub struct Catalogue {
     pub record: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -620,6 +620,26 @@ pub struct CreateVolumeRequest {
     /// a clone without any has those of its source
     #[prost(message, optional, tag = "91")]
     pub terms: ::core::option::Option<VolumeTerms>,
+    /// Takes the place of the fields above that state a setting, and a clone inherits every setting that it does not name. Earlier
+    /// releases ignore it: see Volume.settings_applied.
+    #[prost(message, optional, tag = "92")]
+    pub settings: ::core::option::Option<VolumeSettings>,
+}
+/// Values by the names in the manual's reference of volume settings. A label is "label:KEY".
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeSettings {
+    #[prost(map = "string, string", tag = "1")]
+    pub named: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The pool, zones, spread and policies for cold data of a volume in another place. Each is taken if this cluster allows it.
+    #[prost(map = "string, string", tag = "2")]
+    pub inherited: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// What a clone was made of.
 #[derive(serde::Serialize)]
@@ -1067,6 +1087,9 @@ pub struct Volume {
     /// as its leader lists them; absent if there are none, or no leader answers
     #[prost(message, optional, tag = "105")]
     pub lost: ::core::option::Option<LostBlocks>,
+    /// in the answer to a creation or an update: no engine on the way has ignored its `settings`
+    #[prost(bool, tag = "106")]
+    pub settings_applied: bool,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -1157,6 +1180,8 @@ pub struct ResizeVolumeRequest {
     /// a multiple of 4096, not less than it has
     #[prost(uint64, tag = "2")]
     pub size_bytes: u64,
+    #[prost(enumeration = "Actor", tag = "3")]
+    pub actor: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1694,6 +1719,8 @@ pub struct CreateSnapshotRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "Freeze", tag = "3")]
     pub freeze: i32,
+    #[prost(enumeration = "Actor", tag = "4")]
+    pub actor: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2050,7 +2077,7 @@ pub struct MoveVolumeRequest {
 pub struct UpdateVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// an empty value removes one. A volume has at most 16, with keys of 63 and values of 255 bytes
+    /// an empty value removes one. At most 16 besides Cairn's own, with keys of 63 and values of 255 bytes
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -2058,6 +2085,15 @@ pub struct UpdateVolumeRequest {
     >,
     #[prost(bool, optional, tag = "3")]
     pub strict_spread: ::core::option::Option<bool>,
+    /// as VolumeSettings.named; only those that can change in place
+    #[prost(map = "string, string", tag = "4")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The generation under which a copy's worker holds the volume. ABORTED if it does not; otherwise no quota refuses the update.
+    #[prost(uint64, optional, tag = "5")]
+    pub standby_token: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3038,6 +3074,36 @@ impl ScrubAction {
             "SCRUB_ACTION_BEGIN" => Some(Self::Begin),
             "SCRUB_ACTION_STOP" => Some(Self::Stop),
             "SCRUB_ACTION_BEGIN_SURFACE" => Some(Self::BeginSurface),
+            _ => None,
+        }
+    }
+}
+/// Who takes a step.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Actor {
+    /// a user
+    Unspecified = 0,
+    /// a backup or a copy, which no tenant's quota refuses
+    Cairn = 1,
+}
+impl Actor {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACTOR_UNSPECIFIED",
+            Self::Cairn => "ACTOR_CAIRN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACTOR_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACTOR_CAIRN" => Some(Self::Cairn),
             _ => None,
         }
     }
@@ -4689,7 +4755,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "MoveVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes a volume's labels, or how strictly it is spread; what is absent stays as it is.
+        /// Changes a volume's settings and labels, all or none; what is absent stays as it is.
         pub async fn update_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateVolumeRequest>,
@@ -5871,7 +5937,7 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::MoveVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Changes a volume's labels, or how strictly it is spread; what is absent stays as it is.
+        /// Changes a volume's settings and labels, all or none; what is absent stays as it is.
         async fn update_volume(
             &self,
             request: tonic::Request<super::UpdateVolumeRequest>,

@@ -94,7 +94,7 @@ impl Cluster {
             let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
                 name: name.to_owned(),
                 labels: changes.clone().into_iter().collect(),
-                strict_spread: None,
+                ..Default::default()
             };
             self.call_once(&format!("cannot label volume '{name}'"), async |client| {
                 client.update_volume(request.clone()).await

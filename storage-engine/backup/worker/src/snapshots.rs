@@ -107,6 +107,7 @@ impl Cluster {
                 volume: volume.clone(),
                 name: name.to_owned(),
                 freeze: freeze.into(),
+                actor: api::Actor::Cairn.into(),
             };
             return Ok(vec![
                 self.call(&doing, async |client| client.create_snapshot(request.clone()).await)?,

@@ -10,7 +10,7 @@ use super::{
     maintenance, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots, some_if_any, step,
     wire,
 };
-use crate::command::{Command, LimitChange, PlannedEncryption, Source};
+use crate::command::{Command, LimitChange, PlannedEncryption, Source, Update};
 use crate::member_changes::MoveStep;
 
 /// Encodes a command for the log.
@@ -73,6 +73,11 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
         Command::Tenancy(command) => Kind::Tenancy(super::tenancy::command_to_wire(*command)),
+        Command::Update(update) => Kind::Update(update_to_wire(*update)),
+        Command::Exempt(command) => Kind::Exempt(Box::new(wire::Command {
+            request: 0,
+            kind: Some(command_to_wire(*command)),
+        })),
         Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
         Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
@@ -129,11 +134,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
         },
         Kind::LimitVolume(limit) => Command::LimitVolume {
             group: GroupId(limit.group),
-            change: LimitChange {
-                iops: limit.iops.map(some_if_any),
-                bytes_per_s: limit.bytes_per_s.map(some_if_any),
-                burst_ms: limit.burst_ms,
-            },
+            change: limit_from_wire(limit),
         },
         Kind::ResizeVolume(resize) => Command::ResizeVolume {
             group: GroupId(resize.group),
@@ -159,6 +160,10 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
         Kind::Tenancy(message) => super::tenancy::command_from_wire(message)?.into(),
+        Kind::Update(message) => update_from_wire(message).into(),
+        Kind::Exempt(message) => {
+            Command::Exempt(command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?.into())
+        }
         Kind::Undo(message) => Command::Undo(super::undo::command_from_wire(message)?),
         Kind::Share(message) => super::sharing::command_from_wire(message)?,
         Kind::Placement(message) => placement::command_from_wire(message)?.into(),
@@ -238,6 +243,44 @@ fn limit_to_wire(group: GroupId, change: LimitChange) -> wire::LimitVolume {
         iops: change.iops.map(Option::unwrap_or_default),
         bytes_per_s: change.bytes_per_s.map(Option::unwrap_or_default),
         burst_ms: change.burst_ms,
+    }
+}
+
+fn limit_from_wire(limit: wire::LimitVolume) -> LimitChange {
+    LimitChange {
+        iops: limit.iops.map(some_if_any),
+        bytes_per_s: limit.bytes_per_s.map(some_if_any),
+        burst_ms: limit.burst_ms,
+    }
+}
+
+fn update_to_wire(update: Update) -> wire::Update {
+    wire::Update {
+        group: update.group.get(),
+        terms: update.terms.map(|(from, to)| wire::TermsChange {
+            from: Some(from),
+            to: Some(to),
+        }),
+        limits: Some(limit_to_wire(update.group, update.limits)),
+        bin_s: update.bin_s.flatten(),
+        resets_bin: update.bin_s == Some(None),
+        points: update.points,
+        strict: update.is_strict,
+        labels: update.labels,
+    }
+}
+
+fn update_from_wire(update: wire::Update) -> Update {
+    Update {
+        group: GroupId(update.group),
+        terms: update
+            .terms
+            .map(|change| (change.from.unwrap_or_default(), change.to.unwrap_or_default())),
+        limits: limit_from_wire(update.limits.unwrap_or_default()),
+        bin_s: (update.resets_bin || update.bin_s.is_some()).then_some(update.bin_s),
+        points: update.points,
+        is_strict: update.strict,
+        labels: update.labels,
     }
 }
 

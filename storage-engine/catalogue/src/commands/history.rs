@@ -6,21 +6,15 @@ use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::limits::{BIN_S_MAX, CLAIM_BYTES_MAX};
 
-use super::settings::living;
+use super::settings::edit;
 use super::snapshots;
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
-use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::change::{Change, Decision, Refusal, invalid};
+use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Protection, SnapshotKind};
 
 pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection) -> Decision {
-    if let Some(seconds) = change.bin_s.filter(|seconds| *seconds > BIN_S_MAX) {
-        return Err(invalid(
-            "the time in the bin",
-            format!("{seconds}s"),
-            "choose at most 365d",
-        ));
-    }
+    check_retention(change.bin_s)?;
     if let Some(claim) = change.claim.as_ref().filter(|claim| claim.len() > CLAIM_BYTES_MAX) {
         return Err(invalid(
             "the length of the PVC's description",
@@ -28,18 +22,25 @@ pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection
             format!("it has at most {CLAIM_BYTES_MAX} bytes"),
         ));
     }
-    let known: &VolumeRecord = living(catalogue, group)?;
-    let mut volume: VolumeRecord = known.clone();
-    let old: Protection = volume.policy.protection;
-    volume.policy.protection = Protection {
-        bin_s: change.bin_s.or(old.bin_s),
-        points: change.points.or(old.points),
-        claim: change.claim.clone().or(old.claim),
-    };
-    Ok((
-        Outcome::Volume(group),
-        Vec::from_iter((volume != *known).then_some(Change::Volume(volume))),
-    ))
+    edit(catalogue, group, |volume| {
+        let old: Protection = std::mem::take(&mut volume.policy.protection);
+        volume.policy.protection = Protection {
+            bin_s: change.bin_s.or(old.bin_s),
+            points: change.points.or(old.points),
+            claim: change.claim.clone().or(old.claim),
+        };
+        Ok(())
+    })
+}
+
+pub(super) fn check_retention(bin_s: Option<u64>) -> Result<(), Refusal> {
+    bin_s.filter(|seconds| *seconds > BIN_S_MAX).map_or(Ok(()), |seconds| {
+        Err(invalid(
+            "the time in the bin",
+            format!("{seconds}s"),
+            "choose at most 365d",
+        ))
+    })
 }
 
 pub(crate) fn keep(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Decision {

@@ -13,6 +13,7 @@
 //! | [`snapshots`] | snapshots of one volume |
 //! | [`bin`] | deleting so that it can be undone |
 //! | [`history`] | recovery points and reverts |
+//! | [`update`] | changing several settings at once |
 //! | [`group_snapshots`] | crash-consistent snapshots of several volumes |
 //! | [`clones`] | volumes that start with the content of a volume, snapshot or backup |
 //! | [`volumes`] | creating volumes, and the reports about their replicas |
@@ -47,5 +48,6 @@ pub(crate) mod sharing;
 pub(crate) mod snapshots;
 pub mod terms;
 pub(crate) mod tiers;
+pub mod update;
 pub(crate) mod usage;
 pub mod volumes;

@@ -1,38 +1,45 @@
 //! Changing a volume's placement policy and labels.
 
+use std::collections::BTreeMap;
+
 use cairn_api::ids::GroupId;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, invalid};
-use crate::commands::settings::living;
+use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::commands::settings::{edit, living};
 use crate::limits::check_replicas;
 use crate::names::{POOL_RULE, is_pool_name};
-use crate::policy::PolicyChange;
+use crate::policy::{PolicyChange, VolumePolicy};
 use crate::records::VolumeRecord;
 
-/// The labels of one volume, including those that Cairn sets. Every engine keeps all of them in memory.
+/// The user's labels on one volume. Before version 11 of the rules it included Cairn's own. Every engine keeps all in memory.
 pub const LABELS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 63;
 const VALUE_BYTES_MAX: usize = 255;
 
 /// Decides on [`crate::MaintenanceCommand::SetPolicy`].
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) -> Decision {
-    let known: &VolumeRecord = living(catalogue, group)?;
-    let mut volume: VolumeRecord = known.clone();
-    let policy = &mut volume.policy;
-    if let Some(pool) = &change.pool {
-        if !is_pool_name(pool) {
-            return Err(invalid("pool", pool, POOL_RULE));
+    edit(catalogue, group, |VolumeRecord { policy, .. }| {
+        if let Some(pool) = &change.pool {
+            if !is_pool_name(pool) {
+                return Err(invalid("pool", pool, POOL_RULE));
+            }
+            policy.pool = Some(pool.clone());
+            // A cold volume that somebody sends elsewhere stays there.
+            policy.settled_pool = policy.tier.warm_pool.take().or(policy.settled_pool.take());
         }
-        policy.pool = Some(pool.clone());
-        // A cold volume that somebody sends elsewhere stays there.
-        policy.settled_pool = policy.tier.warm_pool.take().or(policy.settled_pool.take());
-    }
-    if let Some(home) = change.home {
-        policy.home = (!home.is_nil()).then_some(home);
-    }
-    policy.is_strict = change.is_strict.unwrap_or(policy.is_strict);
-    for (key, value) in &change.labels {
+        if let Some(home) = change.home {
+            policy.home = (!home.is_nil()).then_some(home);
+        }
+        policy.is_strict = change.is_strict.unwrap_or(policy.is_strict);
+        let before: usize = policy.labels.len();
+        set_labels(policy, &change.labels)?;
+        check_count(before, policy.labels.len(), LABELS_MAX)
+    })
+}
+
+pub(super) fn set_labels(policy: &mut VolumePolicy, labels: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    for (key, value) in labels {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) || value.len() > VALUE_BYTES_MAX {
             let rule = format!("a key has 1 to {KEY_BYTES_MAX} bytes, a value at most {VALUE_BYTES_MAX}");
             return Err(invalid("label", format!("{key:.KEY_BYTES_MAX$}"), rule));
@@ -40,12 +47,16 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) 
         policy.labels.insert(key.clone(), value.clone());
     }
     policy.labels.retain(|_, value| !value.is_empty());
-    if policy.labels.len() > LABELS_MAX {
-        let rule = format!("a volume has at most {LABELS_MAX}: remove some by giving them an empty value");
-        return Err(invalid("the number of labels", policy.labels.len(), rule));
+    Ok(())
+}
+
+/// Refuses only growth. Earlier releases refuse any excess, and agree all the same: there is none until every engine has version 11.
+pub(super) fn check_count(before: usize, after: usize, most: usize) -> Result<(), Refusal> {
+    if after > most.max(before) {
+        let rule = format!("a volume has at most {most}: remove some by giving them an empty value");
+        return Err(invalid("the number of labels", after, rule));
     }
-    let change: Option<Change> = (volume != *known).then_some(Change::Volume(volume));
-    Ok((Outcome::Volume(group), Vec::from_iter(change)))
+    Ok(())
 }
 
 /// Decides on [`crate::MaintenanceCommand::EndPoolMove`].

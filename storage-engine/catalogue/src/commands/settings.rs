@@ -22,6 +22,19 @@ pub(crate) fn living(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRec
     }
 }
 
+/// Changes the record of a volume that is not being deleted.
+pub(super) fn edit(
+    catalogue: &Catalogue,
+    group: GroupId,
+    change: impl FnOnce(&mut VolumeRecord) -> Result<(), Refusal>,
+) -> Decision {
+    let known: &VolumeRecord = living(catalogue, group)?;
+    let mut volume: VolumeRecord = known.clone();
+    change(&mut volume)?;
+    let change: Option<Change> = (volume != *known).then_some(Change::Volume(volume));
+    Ok((Outcome::Volume(group), Vec::from_iter(change)))
+}
+
 /// Decides on [`crate::Command::ResizeVolume`]: the size is raised here, and the volume's own group follows.
 pub(crate) fn resize(catalogue: &Catalogue, group: GroupId, size_bytes: u64) -> Decision {
     let volume = living(catalogue, group)?;
@@ -47,22 +60,17 @@ pub(crate) fn resize(catalogue: &Catalogue, group: GroupId, size_bytes: u64) -> 
 
 /// Decides on [`crate::Command::LimitVolume`].
 pub(crate) fn limit(catalogue: &Catalogue, group: GroupId, change: &LimitChange) -> Decision {
-    let volume = living(catalogue, group)?;
-    let known = volume.limits;
-    let limits = VolumeLimits {
+    edit(catalogue, group, |volume| set_limits(volume, change))
+}
+
+pub(super) fn set_limits(volume: &mut VolumeRecord, change: &LimitChange) -> Result<(), Refusal> {
+    let known: VolumeLimits = volume.limits;
+    volume.limits = VolumeLimits {
         iops: change.iops.unwrap_or(known.iops),
         bytes_per_s: change.bytes_per_s.unwrap_or(known.bytes_per_s),
         burst_ms: change.burst_ms.unwrap_or(known.burst_ms),
     };
-    check_limits(&limits)?;
-    if limits == known {
-        return Ok((Outcome::Volume(group), Vec::new()));
-    }
-    let volume = VolumeRecord {
-        limits,
-        ..volume.clone()
-    };
-    Ok((Outcome::Volume(group), vec![Change::Volume(volume)]))
+    check_limits(&volume.limits)
 }
 
 #[cfg(test)]

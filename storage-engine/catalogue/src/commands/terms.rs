@@ -7,7 +7,7 @@ use cairn_api::quota::{BANDWIDTH, IOPS, RESOURCES, pool_of};
 use crate::accounts::Account;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
-use crate::commands::settings::living;
+use crate::commands::settings::edit;
 use crate::indices::VolumeKey;
 use crate::limits::check_limits;
 use crate::names::{DOMAIN_RULE, POOL_RULE, is_domain_name, is_label, is_pool_name};
@@ -84,9 +84,18 @@ pub(crate) fn create(creation: Decision, policy: &VolumePolicy) -> Decision {
 
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, from: &Terms, to: &Terms) -> Decision {
     check(to)?;
-    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    let (_, changes) = edit(catalogue, group, |volume| set_terms(catalogue, volume, from, to))?;
+    Ok((Outcome::Done, changes))
+}
+
+pub(super) fn set_terms(
+    catalogue: &Catalogue,
+    volume: &mut VolumeRecord,
+    from: &Terms,
+    to: &Terms,
+) -> Result<(), Refusal> {
     if volume.policy.terms == *to {
-        return Ok((Outcome::Done, Vec::new()));
+        return Ok(());
     }
     if volume.policy.terms != *from || volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
         return Err(Refusal::Precondition(format!(
@@ -103,7 +112,7 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, from: &Terms, to: &Term
         volume.limits = former.strip(volume.limits);
     }
     volume.policy.terms.clone_from(to);
-    Ok((Outcome::Done, vec![Change::Volume(volume)]))
+    Ok(())
 }
 
 fn check_quota(quota: &Quota) -> Result<(), Refusal> {

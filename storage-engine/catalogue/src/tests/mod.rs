@@ -11,6 +11,7 @@ mod sharing;
 mod snapshots;
 mod steps;
 mod tenancy;
+mod update;
 
 use cairn_api::ids::{ClusterId, GroupId, ReplicaId};
 use cairn_api::limits::VolumeLimits;

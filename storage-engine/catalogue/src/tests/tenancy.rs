@@ -45,7 +45,7 @@ fn set_quota(limits: &[(&str, u64)], times: u64) -> Command {
 }
 
 /// With one volume of one block, which is ready.
-fn shop(limits: &[(&str, u64)]) -> Catalogue {
+pub(super) fn shop(limits: &[(&str, u64)]) -> Catalogue {
     let mut catalogue: Catalogue = sample(5);
     run(&mut catalogue, &set_quota(limits, 1)).unwrap();
     run(

@@ -50,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, StatusExtent, Tag};
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientId, is_standby};
 use cairn_api::ids::{DiskId, Epoch, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
@@ -356,7 +356,9 @@ impl Gateway {
         let Some(request) = self.validate(shared, request) else {
             return;
         };
-        if self.limiter.is_limited() && self.devices.get(&device).is_some_and(|device| device.info.background) {
+        // A volume's limits are for its users: neither a backup nor a round of a copy waits for them.
+        let is_own = |device: &Device| device.info.background || is_standby(device.holder);
+        if self.limiter.is_limited() && self.devices.get(&device).is_some_and(is_own) {
             return self.lock(shared, request);
         }
         let Some(request) = self.limiter.admit(request) else {

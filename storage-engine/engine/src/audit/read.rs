@@ -101,7 +101,7 @@ fn is_routine(line: &Value) -> bool {
         "AttachVolume" => lacks("force"),
         "DetachVolume" => !lacks("client"),
         "ScrubDisk" => lacks("action"),
-        "UpdateVolume" => lacks("strict_spread"),
+        "UpdateVolume" => (lacks("strict_spread") && lacks("settings")) || !lacks("standby_token"),
         "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),
         "CreatePoint" | "ReportBackups" => true,
         _ => false,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
@@ -16,14 +17,15 @@ use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::with_room_for;
 use cairn_catalogue::{
-    Catalogue, Command, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source,
-    Terms, VolumePhase,
+    Catalogue, Command, LABELS_MAX, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord,
+    Source, Terms, Tier, Update, VolumePhase, VolumePolicy,
 };
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::admission::{self, Turn};
 use super::encryption::{self, DataKey};
+use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::{clones, hung, moves, overcommit, restore, terms};
 use crate::meta::group::MetaError;
@@ -44,6 +46,7 @@ const RACES_MAX: u32 = 16;
 
 /// On the meta leader: makes the volume that is asked for, unless it is there.
 pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+    let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
     let terms: Terms = terms::of_creation(engine, &mut request).await?;
     if request.strict_spread {
         rules::catalogue_with_permits(engine).await?;
@@ -67,19 +70,22 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
     };
     let (group, is_strict, writable_bytes) = match plan {
         Creation::Exists(group) => {
+            inheritance::check_same(&engine.meta.view(), group, &named)?;
             terms::check_same(&engine.meta.view(), group, &terms)?;
             (group, false, None)
         }
-        Creation::New(volume) => {
+        Creation::New(mut volume) => {
+            volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
+            let policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
             let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
             let is_new = |view: &Catalogue| view.volume_by_name(&volume.name).is_none();
             let _admitted =
                 overcommit::admit(engine, |view| is_new(view).then(|| (volume.pool.clone(), bytes))).await?;
             let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
-                volume.command(key, &terms, request.restore_bytes)
+                volume.command(key, policy.as_ref())
             })
             .await?;
-            if terms == Terms::default() {
+            if policy.is_none() {
                 record(engine, group, &volume, request.restore_bytes).await?;
             }
             (group, volume.is_strict, volume.writable_bytes)
@@ -100,8 +106,52 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
     engine.wake.notify_one();
     Ok(api::Volume {
         writable_bytes: writable_bytes.unwrap_or(0),
+        settings_applied: !named.is_empty() || !all.is_empty(),
         ..until_it_serves(engine, group).await?
     })
+}
+
+/// The policy that a volume is created with, in one command. `None` while an engine lacks that command, if the volume can do without.
+async fn policy(
+    engine: &Engine,
+    volume: &NewVolume,
+    terms: Terms,
+    spec: &VolumeSpec,
+    restore_bytes: u64,
+) -> Result<Option<VolumePolicy>, Status> {
+    let mut policy: VolumePolicy = VolumePolicy {
+        terms,
+        ..VolumePolicy::default()
+    };
+    let chosen: VolumeSpec = VolumeSpec {
+        spread: None,
+        ..spec.changes_from(&VolumeSpec::defaults())
+    };
+    Update::new(GroupId::default(), &policy.terms, &chosen)
+        .apply_to(&mut policy)
+        .map_err(refuse)?;
+    let needed: Feature = if policy.labels.len() > LABELS_MAX {
+        Feature::Spec
+    } else {
+        Feature::Tenancy
+    };
+    if !rules::are_known(engine, &engine.meta.view(), needed) {
+        if policy == VolumePolicy::default() {
+            return Ok(None);
+        }
+        rules::catalogue_with(engine, needed).await?;
+    }
+    Ok(Some(VolumePolicy {
+        settled_pool: Some(volume.pool.clone()),
+        replicas: u32::try_from(volume.replicas).ok(),
+        restore_bytes,
+        is_strict: volume.is_strict,
+        tier: Tier {
+            warm_pool: volume.warm_pool.clone(),
+            ..Tier::default()
+        },
+        ..policy
+    }))
 }
 
 /// Stores pool and count. During an upgrade, or after a crash before this, the planner takes them from where the replicas are.

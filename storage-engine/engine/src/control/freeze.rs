@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::snapshots;
+use super::tenants::admit_snapshots;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{lookup, rules};
@@ -71,6 +72,9 @@ pub(super) async fn snapshot(
             request.name
         )));
     }
+    if request.actor() != api::Actor::Cairn {
+        admit_snapshots(engine, std::slice::from_ref(&request.volume), &request.name).await?;
+    }
     let take = async { Ok(vec![snapshots::create(engine, request.clone()).await?]) };
     let mut taken: Vec<api::Snapshot> = around(
         engine,
@@ -89,6 +93,7 @@ pub(super) async fn group_snapshot(
     request: &api::CreateSnapshotsTogetherRequest,
 ) -> Result<api::ListSnapshotsReply, Status> {
     let _turn = engine.snapshot_attempts.take_turn().await;
+    admit_snapshots(engine, &request.volumes, &request.name).await?;
     let take = async { Ok(group_snapshots::create(engine, request).await?.snapshots) };
     Ok(api::ListSnapshotsReply {
         snapshots: around(engine, &request.volumes, &request.name, request.freeze(), take).await?,
@@ -102,7 +107,6 @@ async fn around(
     mode: api::Freeze,
     take: impl Future<Output = Result<Vec<api::Snapshot>, Status>>,
 ) -> Result<Vec<api::Snapshot>, Status> {
-    super::tenants::admit_snapshots(engine, volumes, name).await?;
     // The catalogue refuses such a group, so nothing is frozen for it.
     let is_invalid: bool = volumes.len() > TOGETHER_MAX || BTreeSet::from_iter(volumes).len() < volumes.len();
     if mode == api::Freeze::Never || is_invalid {

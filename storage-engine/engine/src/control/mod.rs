@@ -14,9 +14,11 @@ mod directory;
 mod disk_removal;
 mod drains;
 pub mod encryption;
+mod exempt;
 mod freeze;
 mod health;
 mod hung;
+mod inheritance;
 pub(crate) mod iscsi;
 mod lost;
 mod moves;
@@ -41,6 +43,7 @@ pub(crate) mod tenants;
 mod terms;
 mod tokens;
 mod tunnel;
+mod update;
 mod usage;
 mod volume_leader;
 mod volumes;
@@ -439,7 +442,7 @@ impl Control for ControlService {
 
     async fn update_volume(&self, request: Request<api::UpdateVolumeRequest>) -> Reply<api::Volume> {
         on_leader!(&self.engine, request, update_volume, |engine, request| {
-            moves::update(&engine, request)
+            update::serve(&engine, request)
         })
     }
 
@@ -570,7 +573,7 @@ impl Control for ControlService {
     }
 
     async fn set_terms(&self, request: Request<api::SetTermsRequest>) -> Reply<api::Volume> {
-        on_leader!(&self.engine, request, set_terms, |engine, request| terms::set(
+        on_leader!(&self.engine, request, set_terms, |engine, request| update::set_terms(
             &engine, request
         ))
     }

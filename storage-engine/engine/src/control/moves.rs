@@ -148,19 +148,6 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     Ok(())
 }
 
-/// Changes a volume's labels, or how it is spread.
-pub(super) async fn update(engine: &Arc<Engine>, asked: api::UpdateVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
-    let group: GroupId = lookup::volume(&catalogue, &asked.name)?.group;
-    let change = PolicyChange {
-        is_strict: asked.strict_spread,
-        labels: asked.labels.into_iter().collect(),
-        ..PolicyChange::default()
-    };
-    set_policy(engine, group, change).await?;
-    settings::present(engine, group).await
-}
-
 pub(super) async fn set_policy(engine: &Engine, group: GroupId, change: PolicyChange) -> Result<(), Status> {
     let is_strict: bool = change.is_strict == Some(true);
     engine

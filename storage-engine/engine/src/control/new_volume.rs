@@ -6,7 +6,7 @@ use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::{WantedEncryption, check_wanted};
 use cairn_catalogue::commands::volumes::existing_volume;
 use cairn_catalogue::observation::Observation;
-use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source, TenancyCommand, Terms, Tier, VolumePolicy};
+use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source, TenancyCommand, VolumePolicy};
 use tonic::Status;
 
 use super::encryption::DataKey;
@@ -50,7 +50,7 @@ pub(super) struct NewVolume {
 
 impl NewVolume {
     /// What makes its record; an encrypted one's key is wrapped.
-    pub(super) fn command(&self, encryption: Option<PlannedEncryption>, terms: &Terms, restore_bytes: u64) -> Command {
+    pub(super) fn command(&self, encryption: Option<PlannedEncryption>, policy: Option<&VolumePolicy>) -> Command {
         let create: Command = Command::CreateVolume {
             name: self.name.clone(),
             size_bytes: self.size_bytes,
@@ -59,21 +59,10 @@ impl NewVolume {
             encryption,
             source: self.source.clone(),
         };
-        if *terms == Terms::default() {
-            return create;
+        match policy {
+            Some(policy) => TenancyCommand::Create(create, policy.clone().into()).into(),
+            None => create,
         }
-        let policy: VolumePolicy = VolumePolicy {
-            settled_pool: Some(self.pool.clone()),
-            replicas: u32::try_from(self.replicas).ok(),
-            restore_bytes,
-            terms: terms.clone(),
-            tier: Tier {
-                warm_pool: self.warm_pool.clone(),
-                ..Tier::default()
-            },
-            ..VolumePolicy::default()
-        };
-        TenancyCommand::Create(create, policy.into()).into()
     }
 }
 

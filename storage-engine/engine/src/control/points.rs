@@ -13,7 +13,7 @@ use cairn_core::event::{Command as CoreCommand, CommandReply};
 use tonic::{Request, Response, Status};
 
 use super::volume_leader::{self, Found, Leader};
-use super::{moves, snapshots};
+use super::{snapshots, update};
 use crate::clock::now_unix_s;
 use crate::peers::{lookup, on_leader, route, rules};
 use crate::reconcile::points::take;
@@ -120,9 +120,9 @@ async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(
         let request: Request<api::UpdateVolumeRequest> = Request::new(api::UpdateVolumeRequest {
             name: leader.volume.name.clone(),
             labels: [(ROLLOUT.to_owned(), String::new())].into(),
-            strict_spread: None,
+            ..Default::default()
         });
-        on_leader!(engine, request, update_volume, |engine, request| moves::update(
+        on_leader!(engine, request, update_volume, |engine, request| update::serve(
             &engine, request
         ))?;
     }
@@ -141,7 +141,10 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
     let kept: api::Snapshot = snapshots::make(
         engine,
         volume,
-        &Command::Undo(UndoCommand::Keep(volume.group, point.id())),
+        (
+            &Command::Undo(UndoCommand::Keep(volume.group, point.id())),
+            api::Actor::Unspecified,
+        ),
         gone,
     )
     .await?;

@@ -114,7 +114,13 @@ pub(super) async fn revert(
     };
     let refused: Status =
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
-    snapshots::make(engine, volume, &Command::Undo(command), refused).await?;
+    snapshots::make(
+        engine,
+        volume,
+        (&Command::Undo(command), api::Actor::Unspecified),
+        refused,
+    )
+    .await?;
     progress(
         engine,
         api::GetSnapshotRequest {

@@ -51,7 +51,7 @@ pub(super) async fn volume(
         done: request.confirmed,
     };
     rules::check(engine, Feature::Salvage).await?;
-    salvaged_copy::admit(volume)?;
+    salvaged_copy::admit(engine, volume)?;
     if !request.confirmed {
         return Ok(reply);
     }

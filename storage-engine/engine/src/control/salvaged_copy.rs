@@ -7,12 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::client::{ClientId, is_standby};
+use cairn_api::control::Actor;
+use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
-use cairn_catalogue::{Catalogue, LABELS_MAX, MaintenanceCommand, PolicyChange, VolumeRecord};
+use cairn_catalogue::{Catalogue, LABELS_MAX, Update, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
 
+use super::update;
+use crate::peers::rules;
 use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
 
@@ -33,9 +37,11 @@ fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
     keys.map(|key| (key.clone(), String::new())).collect()
 }
 
-/// Refuses a salvage that could not be labelled. Workers would take half a round for the volume's own content.
-pub(super) fn admit(volume: &VolumeRecord) -> Result<(), Status> {
-    if was_copied(volume) && !volume.hidden && volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX {
+/// Refuses a salvage that could not be labelled, during an upgrade. Workers would take half a round for the volume's own content.
+pub(super) fn admit(engine: &Engine, volume: &VolumeRecord) -> Result<(), Status> {
+    let is_full: bool = volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX
+        && !rules::are_known(engine, &engine.meta.view(), Feature::Spec);
+    if was_copied(volume) && !volume.hidden && is_full {
         return Err(Status::failed_precondition(format!(
             "volume '{0}' has {LABELS_MAX} labels, which is the limit, and its salvage needs one for its copy: remove one with `cairn volume set {0} --label KEY=`",
             volume.name
@@ -73,12 +79,12 @@ pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivo
 
 /// A deleted volume takes no label, and is salvaged all the same.
 async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>) -> Result<(), Status> {
-    let change: PolicyChange = PolicyChange {
+    let change: Update = Update {
+        group,
         labels,
-        ..PolicyChange::default()
+        ..Update::default()
     };
-    let command: MaintenanceCommand = MaintenanceCommand::SetPolicy { group, change };
-    match engine.meta.execute(&command.into()).await.map_err(Status::from) {
+    match update::commit(engine, &change, Actor::Cairn).await {
         Err(status)
             if matches!(
                 status.code(),
@@ -88,7 +94,7 @@ async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>
             return Err(status);
         }
         Err(status) => tracing::warn!(%group, %status, "a salvage is not noted for the volume's copy"),
-        Ok(_) => {}
+        Ok(()) => {}
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, Command, LimitChange, VolumeRecord};
 use tonic::Status;
 
-use super::overcommit;
+use super::{exempt, overcommit};
 use crate::peers::{lookup, survey};
 use crate::state::Engine;
 
@@ -25,10 +25,7 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
         ))
     };
     let admitted = overcommit::admit(engine, growth).await?;
-    engine
-        .meta
-        .execute(&Command::ResizeVolume { group, size_bytes })
-        .await?;
+    exempt::execute(engine, &Command::ResizeVolume { group, size_bytes }, request.actor()).await?;
     drop(admitted);
     engine.wake.notify_one();
     present(engine, group).await

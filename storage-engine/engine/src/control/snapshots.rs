@@ -52,7 +52,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
     make(
         engine,
         &volume,
-        &Command::Snapshot(command),
+        (&Command::Snapshot(command), request.actor()),
         Status::not_found("the snapshot was deleted meanwhile"),
     )
     .await
@@ -62,10 +62,10 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
 pub(super) async fn make(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
-    command: &Command,
+    (command, actor): (&Command, api::Actor),
     gone: Status,
 ) -> Result<api::Snapshot, Status> {
-    let Outcome::Snapshot(id) = engine.meta.execute(command).await? else {
+    let Outcome::Snapshot(id) = super::exempt::execute(engine, command, actor).await? else {
         return Err(Status::internal("a snapshot was created without a number"));
     };
     let deadline = Instant::now() + PATIENCE;

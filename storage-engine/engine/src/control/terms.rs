@@ -1,4 +1,4 @@
-//! A volume's terms, at its creation and later. All of it runs on the meta leader.
+//! Checks a volume's terms, and finds those of a new one. All of it runs on the meta leader.
 
 use std::sync::Arc;
 
@@ -6,17 +6,14 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::commands::terms::check;
-use cairn_catalogue::planner::{admission, record_of};
-use cairn_catalogue::{Catalogue, Command, TenancyCommand, Terms, VolumeRecord};
+use cairn_catalogue::{Catalogue, Terms, VolumeRecord};
 use tonic::Status;
 
-use super::admission::{Turn, turn};
-use super::settings;
 use crate::peers::route::refuse;
-use crate::peers::{convert, lookup, pools, rules};
+use crate::peers::{convert, pools, rules};
 use crate::state::Engine;
 
-fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
+pub(super) fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
     check(new).map_err(refuse)?;
     if engine.config.usage_interval_s == 0
         && (new.cold_after_s > old.cold_after_s || new.sleep_after_s > old.sleep_after_s)
@@ -91,46 +88,4 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &Terms) -
         }
         _ => Ok(()),
     }
-}
-
-pub(super) async fn set(engine: &Arc<Engine>, request: api::SetTermsRequest) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Tenancy).await?;
-    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
-    let (old, mut new): (&Terms, Terms) = (&volume.policy.terms, volume.policy.terms.clone());
-    for part in &request.parts {
-        let asked: Terms = convert::terms(request.terms.as_ref());
-        match part.as_str() {
-            "tenant" => new.tenant = asked.tenant,
-            "zones" => new.zones = asked.zones,
-            "follows" => new.follows = asked.follows,
-            "cold" => (new.cold_pool, new.cold_after_s) = (asked.cold_pool, asked.cold_after_s),
-            "sleep" => (new.sleep_target, new.sleep_after_s) = (asked.sleep_target, asked.sleep_after_s),
-            _ => {
-                return Err(Status::invalid_argument(format!(
-                    "'{part:.80}' is not a part of the terms: choose from tenant, zones, follows, cold and sleep"
-                )));
-            }
-        }
-    }
-    check_new(engine, &catalogue, old, &new)?;
-    if volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
-        engine.meta.execute(&record_of(&catalogue, volume)).await?;
-    }
-    let turn: Option<Turn<'_>> = if new.zones == old.zones {
-        None
-    } else {
-        Some(turn(engine).await?)
-    };
-    let command: Command = TenancyCommand::SetTerms(volume.group, old.clone(), new).into();
-    if let Some(turn) = &turn {
-        admission::zone_change(&turn.catalogue, &turn.seen, volume.group, &command)
-            .map_err(Status::failed_precondition)?;
-    }
-    engine.meta.execute(&command).await?;
-    if turn.is_some() {
-        drop(turn);
-        engine.planning.planner.lock().await.plan_soon();
-    }
-    engine.wake.notify_one();
-    settings::present(engine, volume.group).await
 }

@@ -163,6 +163,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .collect(),
         replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
         writable_bytes: 0,
+        settings_applied: false,
         leader: String::new(),
         attached_to: String::new(),
         health: health.to_owned(),

@@ -171,7 +171,7 @@ impl Model {
             require(volume.data.is_encrypted || !data.is_encrypted)?;
             copy.is_regular &= volume.role != Role::None;
             volume.data.image.overwrite(&data.image);
-            volume.data.settings = data.settings;
+            (volume.data.settings, volume.data.has_full_labels) = (data.settings, data.has_full_labels);
             (volume.role, volume.was_copied, copy.has_standby) = (Role::Standby, true, true);
             volume.fence();
         }

@@ -103,6 +103,7 @@ impl Cluster {
             image: Image::empty(),
             is_encrypted,
             settings: Settings::new(),
+            has_full_labels: false,
         };
         self.add(step.volume, Volume::new(data, replicas, Origin::Created))
     }
@@ -146,8 +147,7 @@ impl Cluster {
         if !self.volumes.contains_key(step.other) {
             let mut volume: Volume = Volume::new(backup?.clone(), 1, origin);
             volume.content = Content::Restoring;
-            // Whether a quota refuses it depends on whether it keeps its tenant, which is compared afterwards.
-            self.volumes.insert(step.other, volume);
+            self.add(step.other, volume)?;
         }
         let volume: &mut Volume = self.volumes.get_mut(step.other)?;
         if step.operation == Restore {
@@ -170,7 +170,7 @@ impl Volume {
             Write | Trim => self.write(step)?,
             Resize => self.data.image.blocks = LARGE,
             Replicas => self.replicas = [3, 1][step.side()],
-            FillLabels => self.has_full_labels = true,
+            FillLabels => self.data.has_full_labels = true,
             Attach => {
                 require(self.holder != Holder::Fence && !self.is_exported)?;
                 self.holder = Holder::Client;

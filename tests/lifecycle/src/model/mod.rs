@@ -60,6 +60,7 @@ pub(crate) struct Data {
     pub(crate) image: Image,
     pub(crate) is_encrypted: bool,
     pub(crate) settings: Settings,
+    has_full_labels: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +76,6 @@ pub(crate) struct Volume {
     pub(crate) diverged: BTreeSet<Writes>,
     binned_snapshots: Vec<(Name, Image)>,
     origin: Origin,
-    has_full_labels: bool,
     has_slept: bool,
     was_copied: bool,
 }
@@ -93,7 +93,6 @@ impl Volume {
             diverged: BTreeSet::new(),
             binned_snapshots: Vec::new(),
             origin,
-            has_full_labels: false,
             has_slept: false,
             was_copied: false,
         }

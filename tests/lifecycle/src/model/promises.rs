@@ -16,7 +16,7 @@ impl Model {
                 self.volume(step).is_none_or(|own| own.origin == Origin::Created)
             }
             Undelete | UndeleteAs => cluster.binned(step.volume).count() == 1,
-            Restore | RestoreNoWait => is_new && !cluster.has_quota,
+            Restore | RestoreNoWait => is_new,
             EmptyBin | Collect | SetQuota | Restart | DeleteBackup => true,
             DeleteQuota => cluster.has_quota,
             // A disk may still have deleted volumes of that name.
@@ -43,7 +43,7 @@ impl Volume {
             Write | Trim | Attach | Export | Resize => self.is_free(),
             Replicas => self.is_free() && step.site == Site::East,
             Rewrap => self.data.is_encrypted,
-            SetLabel | SetBoth => !self.has_full_labels,
+            SetLabel | SetBoth => !self.data.has_full_labels,
             SetTenant | SetLocality | FillLabels | Limit | ProtectBin | DeleteForce | DeleteNow | DeleteSnapshot => {
                 true
             }

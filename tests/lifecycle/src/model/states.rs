@@ -69,7 +69,7 @@ impl State {
             Self::Demoted => volume.role == Role::Primary && volume.holder == Holder::Fence,
             Self::Standby => volume.role == Role::Standby,
             Self::AtQuota => cluster.limits(volume),
-            Self::FullLabels => volume.has_full_labels,
+            Self::FullLabels => volume.data.has_full_labels,
         }
     }
 }

@@ -107,6 +107,15 @@ impl Replicator<'_> {
         let tokens: Tokens = self.fence(role, &volumes, true)?;
         // A name may have got another volume since. From here on, the tokens stand for the volumes.
         self.require_encryption(round, &volumes)?;
+        for (volume, token) in &tokens {
+            let before: Option<&Member> = own.round().and_then(|held| held.members.get(volume));
+            self.site.configure(
+                volume,
+                *token,
+                &round.members[volume].shape,
+                before.map(|member| &member.shape),
+            )?;
+        }
         let mut download: Download<'_> = Download {
             copy: self,
             role,

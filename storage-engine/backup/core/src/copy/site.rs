@@ -95,6 +95,8 @@ pub trait Site: Sync {
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()>;
     /// Creates or expands a standby volume. Refuses a volume of that name that has other data.
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
+    /// Gives a standby volume its primary's settings, as long as this is the latest token. `before` is of the round that it has.
+    fn configure(&self, volume: &str, token: u64, shape: &Shape, before: Option<&Shape>) -> Result<()>;
 
     /// Fences clients and other workers, and returns a new token. Without `force`, a live client makes it fail with a conflict.
     fn fence(&self, volume: &str, force: bool) -> Result<u64>;

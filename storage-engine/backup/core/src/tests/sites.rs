@@ -233,6 +233,11 @@ impl Site for Model<'_> {
         Ok(())
     }
 
+    /// The model's volumes have no settings.
+    fn configure(&self, _: &str, _: u64, _: &Shape, _: Option<&Shape>) -> Result<()> {
+        Ok(())
+    }
+
     fn fence(&self, volume: &str, _: bool) -> Result<u64> {
         self.with(volume, |disk, clusters| Ok(*disk.token.insert(clusters.counter)))
     }

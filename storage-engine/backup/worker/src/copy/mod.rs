@@ -3,6 +3,7 @@
 mod marks;
 mod repair;
 mod site;
+mod standby;
 mod status;
 mod writer;
 
@@ -19,7 +20,8 @@ pub use cairn_backup_core::copy::{
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
 use site::ClusterSite;
-pub use site::{MANIFEST_NOTE, Placement};
+pub use site::MANIFEST_NOTE;
+pub use standby::Placement;
 pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
 
 use crate::cluster::Cluster;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, copy_salvaged};
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::{Id, Lost};
@@ -17,10 +17,10 @@ use cairn_backup_store::{now_unix_s, random};
 use tonic::{Code, Status};
 
 use super::marks::{self, Labels};
+use super::standby::{self, Placement};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
-use crate::restore::SECTOR_SIZE_LABEL;
 use crate::source::Snapshots;
 
 /// The note with what [`crate::claims::objects`] needs.
@@ -28,15 +28,6 @@ pub const MANIFEST_NOTE: &str = "cairn.storage/claim-manifest";
 
 /// A renewal that takes longer is abandoned, since a lease counts from its arrival.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Where new standby volumes go.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Placement {
-    /// `None` for the default pool.
-    pub pool: Option<String>,
-    /// `None` for the primary's count.
-    pub replicas: Option<u32>,
-}
 
 pub(super) struct ClusterSite {
     cluster: Cluster,
@@ -110,6 +101,7 @@ impl ClusterSite {
                         .resize_volume(api::ResizeVolumeRequest {
                             name: volume.to_owned(),
                             size_bytes,
+                            actor: api::Actor::Cairn.into(),
                         })
                         .await
                 })?;
@@ -197,12 +189,13 @@ impl Site for ClusterSite {
     fn shape(&self, volume: &str) -> Result<Shape> {
         let volume: api::Volume = self.cluster.volume(volume)?;
         let (replicas, encrypted): (u32, bool) = (replicas_of(&volume), volume.encryption.is_some());
+        let settings: (String, String) = self.cluster.note_settings(&volume);
         let labels = volume
             .labels
             .into_iter()
-            .filter(|(key, _)| [CLAIM, SECTOR_SIZE_LABEL].contains(&key.as_str()));
+            .filter(|(key, _)| key == CLAIM || key == SECTOR_SIZE);
         let notes = labels
-            .chain([(MANIFEST_NOTE.to_owned(), volume.claim_manifest)])
+            .chain([(MANIFEST_NOTE.to_owned(), volume.claim_manifest), settings])
             .filter(|(_, value)| !value.is_empty());
         Ok(Shape {
             replicas,
@@ -261,18 +254,7 @@ impl Site for ClusterSite {
 
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
         if if_found(self.cluster.volume(volume))?.is_none() {
-            let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
-                name: volume.to_owned(),
-                size_bytes,
-                replicas: self.placement.replicas.unwrap_or(shape.replicas),
-                encrypted: shape.encrypted,
-                pool: self.placement.pool.clone().unwrap_or_default(),
-                ..Default::default()
-            };
-            self.cluster
-                .call(&format!("cannot create standby volume '{volume}'"), async |client| {
-                    client.create_volume(request.clone()).await
-                })?;
+            standby::create(&self.cluster, volume, shape, size_bytes, &self.placement)?;
         }
         let found: api::Volume = self.served(volume)?;
         if !self.is_member(&found) {
@@ -281,7 +263,7 @@ impl Site for ClusterSite {
                     "this cluster has a volume '{volume}' that is not part of the copy: delete it if you do not need it, or end the copy with `cairn copy delete --force`"
                 )));
             }
-            self.cluster.keep_sector_size(volume, &shape.notes)?;
+            self.cluster.keep_sector_size(&found, &shape.notes)?;
             let empty: Mark = Mark {
                 version: (0, 0),
                 holding: Holding::Standby(None),
@@ -294,6 +276,10 @@ impl Site for ClusterSite {
             self.fence(volume, false)?;
         }
         self.expand(volume, size_bytes)
+    }
+
+    fn configure(&self, volume: &str, token: u64, shape: &Shape, before: Option<&Shape>) -> Result<()> {
+        standby::configure(&self.cluster, (volume, token), shape, before, &self.placement)
     }
 
     fn fence(&self, volume: &str, force: bool) -> Result<u64> {

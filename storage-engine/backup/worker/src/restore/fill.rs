@@ -175,7 +175,7 @@ impl Job<'_> {
         let request = api::UpdateVolumeRequest {
             name: self.volume.name.clone(),
             labels: [(PROGRESS.to_owned(), label)].into(),
-            strict_spread: None,
+            ..Default::default()
         };
         self.cluster
             .call(&format!("cannot label volume '{}'", request.name), async |client| {

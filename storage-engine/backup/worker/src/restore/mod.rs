@@ -12,18 +12,15 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use cairn_api::compat::is_unsupported;
+use cairn_api::control as api;
 use cairn_api::reason::Reason;
-use cairn_api::{control as api, labels};
-use cairn_backup_core::format::{BackupId, Id, Manifest};
+use cairn_backup_core::format::{BackupId, Id};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use cairn_backup_store::random;
 use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
 pub use attend::attend;
-
-/// The label of a volume whose block device has other sectors than 4096 bytes. Its content may be unusable with another size.
-pub const SECTOR_SIZE_LABEL: &str = "cairn.storage/sector-size";
 
 /// What a volume was restored from, or is being.
 pub fn origin_of(volume: &api::Volume) -> Option<Hold> {
@@ -72,14 +69,6 @@ pub fn is_refusal(status: &Status) -> bool {
         )
 }
 
-/// Terms that only keep a volume in these zones, which are separated by commas.
-pub fn within(zones: &str) -> Option<api::VolumeTerms> {
-    (!zones.is_empty()).then(|| api::VolumeTerms {
-        zones: zones.split_terminator(',').map(|zone| zone.trim().to_owned()).collect(),
-        ..Default::default()
-    })
-}
-
 /// Creates a volume under a master key, or under the default one if the key service refuses that. The repository and its recovery key
 /// have to be enough for a restore.
 pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
@@ -103,30 +92,6 @@ impl Cluster {
                 release(repository, &hold);
             }
         })
-    }
-
-    /// A volume as the backup's was.
-    pub fn volume_for(id: &BackupId, manifest: &Manifest, name: &str) -> api::CreateVolumeRequest {
-        api::CreateVolumeRequest {
-            name: name.to_owned(),
-            size_bytes: id.size_bytes,
-            replicas: manifest.subject.replicas,
-            encrypted: manifest.subject.encrypted,
-            restore_bytes: manifest.data_bytes(),
-            terms: manifest
-                .subject
-                .labels
-                .get(labels::ZONES)
-                .and_then(|zones| within(zones)),
-            ..Default::default()
-        }
-    }
-
-    /// Gives a restored volume the sector size in its backup's labels, so that its own clones and backups have it too.
-    pub fn keep_sector_size(&self, volume: &str, labels: &BTreeMap<String, String>) -> Result<()> {
-        labels
-            .get(SECTOR_SIZE_LABEL)
-            .map_or(Ok(()), |size| self.label(volume, [(SECTOR_SIZE_LABEL, size)]))
     }
 
     /// Makes a volume of a backup that is held and called `path`, unless it is there. Somebody has to [`Self::fill`] it.

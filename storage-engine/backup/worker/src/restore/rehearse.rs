@@ -1,11 +1,13 @@
 //! Verifies a backup by restoring it into a scratch volume.
 
 use cairn_api::control as api;
+use cairn_api::spec::VolumeSpec;
 use cairn_backup_core::backup::{Blocks, Side, Source as _};
 use cairn_backup_core::format::{BackupId, Digest, Id, Lost, Manifest, Run};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 
 use crate::cluster::{Cluster, Progress, if_found};
+use crate::settings;
 use crate::source::Snapshots;
 
 impl Cluster {
@@ -24,27 +26,37 @@ impl Cluster {
         // One name for each volume, so that what a crash leaves goes with the next rehearsal.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
         self.discard(&name)?;
-        let mut like: api::CreateVolumeRequest = api::CreateVolumeRequest {
-            replicas: 1,
-            encrypted: encrypted.unwrap_or(manifest.subject.encrypted),
-            ..Self::volume_for(id, &manifest, &name)
+        // It takes only the settings that say where the data may be.
+        let is_encrypted: bool = encrypted.unwrap_or(manifest.subject.encrypted);
+        let mut spec: VolumeSpec = VolumeSpec {
+            size_bytes: Some(id.size_bytes),
+            replicas: Some(1),
+            encrypted: Some(is_encrypted),
+            // The names of zones mean nothing in another cluster.
+            zones: settings::of_backup(&manifest.subject)
+                .zones
+                .filter(|_| manifest.subject.cluster == self.id()),
+            ..VolumeSpec::default()
         };
-        // The names of zones mean nothing in another cluster.
-        like.terms.take_if(|_| manifest.subject.cluster != self.id());
+        let mut key_name: String = String::new();
         if let Some(live) = if_found(self.volume(&id.volume))? {
-            like.pool = live.pool;
-            like.terms = super::within(&live.terms.unwrap_or_default().zones.join(","));
-            like.key_name = live.encryption.filter(|_| like.encrypted).unwrap_or_default().key_name;
+            spec.pool = Some(live.pool);
+            spec.zones = live.terms.map(|terms| terms.zones);
+            key_name = live.encryption.filter(|_| is_encrypted).unwrap_or_default().key_name;
         }
         // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
         let hold: Hold = Hold {
             backup: id.clone(),
             id: Id::default(),
         };
-        let volume: api::Volume = super::under_key_or_default(&like.key_name, |key_name| {
+        let volume: api::Volume = super::under_key_or_default(&key_name, |key_name| {
+            let spec: VolumeSpec = VolumeSpec {
+                key_name: Some(key_name.to_owned()),
+                ..spec.clone()
+            };
             let wanted: api::CreateVolumeRequest = api::CreateVolumeRequest {
-                key_name: key_name.to_owned(),
-                ..like.clone()
+                restore_bytes: manifest.data_bytes(),
+                ..spec.creation(&name, &VolumeSpec::default())
             };
             self.create_from(repository, &hold, id.to_string(), wanted)
         })?;

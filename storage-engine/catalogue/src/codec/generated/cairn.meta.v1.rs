@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94, 95, 96"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -73,7 +73,35 @@ pub mod command {
         Undo(super::Undo),
         #[prost(message, tag = "94")]
         Tenancy(super::Tenancy),
+        #[prost(message, tag = "95")]
+        Update(super::Update),
+        /// no quota refuses it; version 11 of the rules
+        #[prost(message, tag = "96")]
+        Exempt(::prost::alloc::boxed::Box<super::Command>),
     }
+}
+/// Version 11 of the rules.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Update {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub terms: ::core::option::Option<TermsChange>,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<LimitVolume>,
+    #[prost(uint64, optional, tag = "4")]
+    pub bin_s: ::core::option::Option<u64>,
+    #[prost(bool, tag = "5")]
+    pub resets_bin: bool,
+    #[prost(bool, optional, tag = "6")]
+    pub points: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "7")]
+    pub strict: ::core::option::Option<bool>,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// An entry of the log that is no command. An engine that does not know it takes it for a command of an unknown kind, and stops.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

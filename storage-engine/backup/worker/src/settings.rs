@@ -1,0 +1,60 @@
+//! A volume's settings as its backups and the rounds of its copy store them.
+//!
+//! They are one JSON value among the backup's labels or the round's notes, which earlier releases keep and ignore.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control as api;
+use cairn_api::spec::VolumeSpec;
+use cairn_backup_core::Result;
+use cairn_backup_core::format::Subject;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+use crate::compat;
+
+const KEY: &str = "cairn.storage/settings";
+
+#[derive(Serialize, Deserialize)]
+struct Note {
+    cluster: String,
+    settings: BTreeMap<String, String>,
+}
+
+/// The cluster whose volume had the settings among these notes, and all of them.
+pub(crate) fn read(notes: &BTreeMap<String, String>) -> Option<(String, VolumeSpec)> {
+    let note: Note = serde_json::from_str(notes.get(KEY)?).ok()?;
+    Some((note.cluster, VolumeSpec::read_known(note.settings)))
+}
+
+/// The settings that a backup's volume had, as far as they were stored. Its size is that of the backup's id.
+pub fn of_backup(subject: &Subject) -> VolumeSpec {
+    let stored: Option<VolumeSpec> = read(&subject.labels).map(|(_, spec)| spec);
+    VolumeSpec {
+        size_bytes: None,
+        encrypted: Some(subject.encrypted),
+        ..stored.unwrap_or_else(|| compat::settings_from_labels(subject.replicas, &subject.labels))
+    }
+}
+
+impl Cluster {
+    /// The key and value of the note with a volume's settings.
+    pub(crate) fn note_settings(&self, volume: &api::Volume) -> (String, String) {
+        let note: Note = Note {
+            cluster: self.id().to_owned(),
+            settings: VolumeSpec::from(volume).texts().collect(),
+        };
+        (KEY.to_owned(), serde_json::json!(note).to_string())
+    }
+
+    /// A new volume, once it has all the settings that its creation has named.
+    pub fn complete(&self, volume: api::Volume, named: &VolumeSpec) -> Result<api::Volume> {
+        if volume.settings_applied {
+            return Ok(volume);
+        }
+        self.call(
+            &format!("volume '{}' lacks some settings", volume.name),
+            async |client| cairn_client::compat::complete(client, &volume, named).await,
+        )
+    }
+}

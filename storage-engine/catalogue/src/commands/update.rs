@@ -1,0 +1,109 @@
+//! Changing several settings of a volume at once, by the rules of the commands that change one each.
+
+use cairn_api::ids::GroupId;
+use cairn_api::labels::OWN_PREFIX;
+use cairn_api::spec::VolumeSpec;
+
+use super::policy::{LABELS_MAX, check_count, set_labels};
+use super::{history, settings, terms};
+use crate::catalogue::Catalogue;
+use crate::change::{Decision, Refusal};
+use crate::command::{Command, LimitChange, MaintenanceCommand, TenancyCommand, Update};
+use crate::policy::{PolicyChange, VolumePolicy};
+use crate::undo::{Protection, UndoCommand};
+use crate::wire::Terms;
+
+/// Cairn's own labels on one volume. They have a separate limit, so that a user's labels never block a copy or a backup.
+const OWN_LABELS_MAX: usize = 32;
+
+impl Update {
+    /// For a volume that has these terms. Settings that cannot change in place are left out.
+    pub fn new(group: GroupId, present: &Terms, spec: &VolumeSpec) -> Self {
+        let was: Terms = present.clone();
+        let terms: Terms = Terms {
+            tenant: spec.tenant.clone().unwrap_or(was.tenant),
+            zones: spec.zones.clone().unwrap_or(was.zones),
+            follows: spec.locality.unwrap_or(was.follows),
+            cold_pool: spec.cold_pool.clone().unwrap_or(was.cold_pool),
+            cold_after_s: spec.cold_after_s.unwrap_or(was.cold_after_s),
+            sleep_target: spec.sleep_target.clone().unwrap_or(was.sleep_target),
+            sleep_after_s: spec.sleep_after_s.unwrap_or(was.sleep_after_s),
+        };
+        Self {
+            group,
+            terms: (terms != *present).then(|| (present.clone(), terms)),
+            limits: LimitChange {
+                iops: spec.iops,
+                bytes_per_s: spec.bandwidth,
+                burst_ms: spec.burst_ms,
+            },
+            bin_s: spec.bin_s,
+            points: spec.points,
+            is_strict: spec.spread,
+            labels: spec.stored_labels(),
+        }
+    }
+
+    /// The commands of earlier versions of the rules that do the same together, if there are any. Labels come first: those commands
+    /// have a lower limit for them.
+    pub fn steps(&self) -> Option<Vec<Command>> {
+        let group: GroupId = self.group;
+        let change: PolicyChange = PolicyChange {
+            is_strict: self.is_strict,
+            labels: self.labels.clone(),
+            ..PolicyChange::default()
+        };
+        let protection: Protection = Protection {
+            bin_s: self.bin_s.map_or(Some(None), |seconds| seconds.map(Some))?,
+            points: self.points,
+            claim: None,
+        };
+        let steps: [Option<Command>; 4] = [
+            (change != PolicyChange::default()).then(|| MaintenanceCommand::SetPolicy { group, change }.into()),
+            self.terms
+                .clone()
+                .map(|(from, to)| TenancyCommand::SetTerms(group, from, to).into()),
+            (self.limits != LimitChange::default()).then_some(Command::LimitVolume {
+                group,
+                change: self.limits,
+            }),
+            (protection != Protection::default()).then_some(Command::Undo(UndoCommand::Protect(group, protection))),
+        ];
+        Some(steps.into_iter().flatten().collect())
+    }
+
+    /// Applies all but the terms and the limits, which a creation has already.
+    pub fn apply_to(&self, policy: &mut VolumePolicy) -> Result<(), Refusal> {
+        history::check_retention(self.bin_s.flatten())?;
+        policy.protection.bin_s = self.bin_s.unwrap_or(policy.protection.bin_s);
+        policy.protection.points = self.points.or(policy.protection.points);
+        policy.is_strict = self.is_strict.unwrap_or(policy.is_strict);
+        let counts = |policy: &VolumePolicy| {
+            let own: usize = policy.labels.keys().filter(|key| key.starts_with(OWN_PREFIX)).count();
+            (policy.labels.len() - own, own)
+        };
+        let before: (usize, usize) = counts(policy);
+        set_labels(policy, &self.labels)?;
+        let after: (usize, usize) = counts(policy);
+        check_count(before.0, after.0, LABELS_MAX)?;
+        check_count(before.1, after.1, OWN_LABELS_MAX)
+    }
+}
+
+impl From<Update> for Command {
+    fn from(update: Update) -> Self {
+        Self::Update(Box::new(update))
+    }
+}
+
+pub(crate) fn decide(catalogue: &Catalogue, update: &Update) -> Decision {
+    settings::edit(catalogue, update.group, |volume| {
+        // Before the limits, since a change of tenant lifts those that were its defaults.
+        if let Some((from, to)) = &update.terms {
+            terms::check(to)?;
+            terms::set_terms(catalogue, volume, from, to)?;
+        }
+        settings::set_limits(volume, &update.limits)?;
+        update.apply_to(&mut volume.policy)
+    })
+}

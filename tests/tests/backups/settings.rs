@@ -1,0 +1,184 @@
+//! A volume's settings go with it into clones, backups, sleep and copies, and its limits never stop a copy.
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{Cluster, ClusterOptions, metrics};
+use serde_json::Value;
+
+use crate::label;
+use crate::sites::with_sites;
+use crate::user::{add_vault, alone, cairn, json, refused, typed, write};
+
+/// Those that every restore and standby inherits.
+const ALWAYS: &str =
+    "--locality follow --iops 10 --bandwidth 1Mi --burst 0s --bin 30d --points on --tenant shop --label team=red";
+const COLD: &str = "--cold-pool default --cold-after 14d --sleep-target vault --sleep-after 60d";
+/// The fields of `cairn volume show` that are settings.
+const FIELDS: [&str; 12] = [
+    "limits",
+    "spread",
+    "pool",
+    "bin_s",
+    "recovery_points",
+    "tenant",
+    "zones",
+    "follows",
+    "cold_pool",
+    "cold_after_s",
+    "sleep_target",
+    "sleep_after_s",
+];
+const SECTOR_SIZE: &str = "cairn.storage/sector-size";
+
+fn metered() -> ClusterOptions {
+    ClusterOptions {
+        settings: "usage_interval_s = 3600\n",
+        ..alone()
+    }
+}
+
+fn settings(cluster: &Cluster, name: &str) -> Result<Value> {
+    let volume: Value = cluster.volume(name)?;
+    let labels = ["team", SECTOR_SIZE].map(|key| (key, volume["labels"][key].clone()));
+    let fields = FIELDS.map(|field| (field, volume[field].clone()));
+    Ok(fields.into_iter().chain(labels).collect())
+}
+
+fn has(cluster: &Cluster, name: &str, wanted: &Value) -> Result<()> {
+    let found: Value = settings(cluster, name)?;
+    ensure!(found == *wanted, "{name} has\n{found}, and not\n{wanted}");
+    Ok(())
+}
+
+#[test]
+fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        zones: vec!["z1"],
+        ..metered()
+    };
+    with_fresh(&options, |cluster| {
+        add_vault(cluster)?;
+        let create: String =
+            format!("volume create v --size 1Mi --replicas 1 --zones z1 --spread strict {ALWAYS} {COLD}");
+        typed(cluster, &create)?;
+        label::set(cluster, "v", SECTOR_SIZE, "512")?;
+        let mut wanted: Value = settings(cluster, "v")?;
+        let is_set = |value: &Value| !value.is_null();
+        ensure!(
+            wanted.as_object().is_some_and(|all| all.values().all(is_set)),
+            "{wanted}"
+        );
+        typed(cluster, &create)?;
+        refused(cairn(cluster, &create.replace("30d", "7d")), 4, &["bin '7d'"])?;
+
+        typed(cluster, "volume sleep v --to vault")?;
+        typed(cluster, "volume wake v")?;
+        json(cluster, "create v --to vault --name one")?;
+        json(cluster, "restore vault/v@one restored")?;
+        typed(cluster, "volume clone v cloned")?;
+        ["v", "restored", "cloned"]
+            .iter()
+            .try_for_each(|name| has(cluster, name, &wanted))?;
+
+        let flags: &str = "--tenant= --label team= --spread best --sleep-after 0";
+        json(cluster, &format!("restore vault/v@one other-restored {flags}"))?;
+        typed(cluster, &format!("volume clone v other-cloned {flags}"))?;
+        typed(cluster, &format!("volume set v {flags}"))?;
+        typed(cluster, "volume clone v cloned")?;
+        for field in ["tenant", "team", "sleep_target", "sleep_after_s"] {
+            wanted[field] = Value::Null;
+        }
+        wanted["spread"] = "best".into();
+        ["v", "other-restored", "other-cloned"]
+            .iter()
+            .try_for_each(|name| has(cluster, name, &wanted))
+    })
+}
+
+#[test]
+fn a_restore_warns_of_placement_that_its_cluster_lacks() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        pools: vec!["fast"],
+        ..metered()
+    };
+    with_fresh(&options, |home| {
+        add_vault(home)?;
+        typed(
+            home,
+            "volume create v --size 1Mi --replicas 1 --pool fast --cold-pool fast --cold-after 1d --bin 9d",
+        )?;
+        json(home, "create v --to vault")?;
+        json(home, "restore vault/v again")?;
+        has(home, "again", &settings(home, "v")?)?;
+        with_fresh(&alone(), |away| {
+            let dir = home.dir().display();
+            json(
+                away,
+                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
+            )?;
+            let said: String = cairn(away, "backup restore vault/v v").ok()?.stderr;
+            ensure!(
+                said.contains("pool 'fast', cold-pool 'fast', cold-after '1d'"),
+                "{said}"
+            );
+            let found: Value = settings(away, "v")?;
+            ensure!(found["pool"] == "default" && found["bin_s"] == 9 * 86_400, "{found}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn a_standby_follows_its_primarys_settings_through_failovers_whatever_the_quotas() -> Result<()> {
+    with_sites(&metered(), |mut sites, _| {
+        for site in &sites {
+            typed(site.cluster, "tenant set shop --volumes 0 --snapshots 0 --capacity 0")?;
+        }
+        for (number, change) in (1_u8..).zip([ALWAYS, COLD, "--bin default --label team= --iops 20 --sleep-after 0"]) {
+            let [primary, standby] = &sites;
+            typed(primary.cluster, &format!("volume set data {change}"))?;
+            write(primary.cluster, 0, "data", 0, &[number; 4096])?;
+            let wanted: Value = settings(primary.cluster, "data")?;
+            primary.round()?;
+            standby.round()?;
+            has(standby.cluster, "data", &wanted)?;
+
+            // A change on the standby lasts until the next round.
+            typed(standby.cluster, "volume set data --points off --label team=blue")?;
+            primary.ok("demote s3/shop --force")?;
+            standby.ok("promote s3/shop")?;
+            has(standby.cluster, "data", &wanted)?;
+            standby.round()?;
+            primary.round()?;
+            sites.reverse();
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standbys_rounds_wait_for_no_limit_and_grow_past_its_quota() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        (0..40).try_for_each(|block| write(east.cluster, 0, "data", 2 * block, &[7; 4096]))?;
+        typed(east.cluster, &format!("volume set data {ALWAYS}"))?;
+        typed(west.cluster, "tenant set shop --capacity 0")?;
+        east.round()?;
+        west.round()?;
+        typed(east.cluster, "volume resize data --size 16Mi")?;
+        east.round()?;
+        west.round()?;
+        let standby: Value = west.cluster.volume("data")?;
+        ensure!(
+            standby["size_bytes"] == 16 << 20 && standby["limits"]["iops"] == 10,
+            "{standby}"
+        );
+        let engine = &west.cluster.engines[0].config;
+        let (_, page) = metrics::get(engine.at(engine.metrics), "/metrics")?;
+        let mut waits = page.lines().filter(|line| line.starts_with("cairn_volume_throttled"));
+        ensure!(
+            waits.all(|line| line.ends_with(" 0") || line.ends_with(" 0.0")),
+            "{page}"
+        );
+        Ok(())
+    })
+}
