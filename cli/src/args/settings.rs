@@ -37,7 +37,7 @@ impl Scope for Create {
             ("encrypted", _) => flag.num_args(0).default_missing_value("true").value_name(None),
             ("key-name", _) => flag.requires("encrypted"),
             (_, None) => flag.required(true),
-            (_, Some("" | "0s" | "none")) => flag,
+            (_, Some("" | "0s" | "none" | "default" | "false")) => flag,
             // No default of clap's, which would count as named when the command is repeated.
             (_, Some(default)) => flag.help(format!("{} [default: {default}]", help(setting))),
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
 use crate::sites::{PATIENCE, with_sites};
-use crate::user::{MIB, add_vault, await_volume, cairn, json, noisy, read, refused, typed};
+use crate::user::{MIB, add_vault, await_volume, json, noisy, read, typed};
 
 #[test]
 fn a_restore_starts_over_after_a_salvage() -> Result<()> {

@@ -85,10 +85,11 @@ fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it()
         typed(cluster, &format!("volume clone v other-cloned {flags}"))?;
         typed(cluster, &format!("volume set v {flags}"))?;
         typed(cluster, "volume clone v cloned")?;
-        for field in ["tenant", "team", "sleep_target", "sleep_after_s"] {
+        for field in ["tenant", "team", "sleep_target"] {
             wanted[field] = Value::Null;
         }
         wanted["spread"] = "best".into();
+        wanted["sleep_after_s"] = 0.into();
         ["v", "other-restored", "other-cloned"]
             .iter()
             .try_for_each(|name| has(cluster, name, &wanted))

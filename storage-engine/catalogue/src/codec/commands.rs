@@ -12,6 +12,7 @@ use super::{
 };
 use crate::command::{Command, LimitChange, PlannedEncryption, Source, Update};
 use crate::member_changes::MoveStep;
+use crate::records::WrappedKey;
 
 /// Encodes a command for the log.
 pub fn encode_command(request: u64, command: &Command) -> Vec<u8> {
@@ -51,11 +52,7 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
             encryption: encryption.map(planned_to_wire),
         }),
         Command::ReportWhole { group, replica } => Kind::ReportWhole(whole_to_wire(group, replica)),
-        Command::RewrapVolume { group, replaces, key } => Kind::RewrapVolume(wire::RewrapVolume {
-            group: group.get(),
-            replaces,
-            key: Some(key_to_wire(key)),
-        }),
+        Command::RewrapVolume { group, replaces, key } => Kind::RewrapVolume(rewrap_to_wire(group, replaces, key)),
         Command::ReportReplica {
             group,
             replica,
@@ -74,10 +71,7 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
         Command::Tenancy(command) => Kind::Tenancy(super::tenancy::command_to_wire(*command)),
         Command::Update(update) => Kind::Update(update_to_wire(*update)),
-        Command::Exempt(command) => Kind::Exempt(Box::new(wire::Command {
-            request: 0,
-            kind: Some(command_to_wire(*command)),
-        })),
+        Command::Exempt(command) => Kind::Exempt(nested_to_wire(*command).into()),
         Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
         Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
@@ -243,6 +237,21 @@ fn limit_to_wire(group: GroupId, change: LimitChange) -> wire::LimitVolume {
         iops: change.iops.map(Option::unwrap_or_default),
         bytes_per_s: change.bytes_per_s.map(Option::unwrap_or_default),
         burst_ms: change.burst_ms,
+    }
+}
+
+fn nested_to_wire(command: Command) -> wire::Command {
+    wire::Command {
+        request: 0,
+        kind: Some(command_to_wire(command)),
+    }
+}
+
+fn rewrap_to_wire(group: GroupId, replaces: Vec<u8>, key: WrappedKey) -> wire::RewrapVolume {
+    wire::RewrapVolume {
+        group: group.get(),
+        replaces,
+        key: Some(key_to_wire(key)),
     }
 }
 

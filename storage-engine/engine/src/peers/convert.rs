@@ -162,16 +162,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .map(|member| member.replica.get())
             .collect(),
         replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
-        writable_bytes: 0,
-        settings_applied: false,
-        leader: String::new(),
-        attached_to: String::new(),
         health: health.to_owned(),
-        served_bytes: 0,
-        rebuilds: Vec::new(),
-        writes_slowed: false,
-        lost: None,
-        revision: 0,
         limits: Some(limits_message(&volume.limits)),
         encryption: volume.encryption.as_ref().map(encryption),
         origin: volume.origin.as_ref().map(|origin| api::VolumeOrigin {
@@ -202,6 +193,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         recovery_points: volume.policy.protection.points == Some(true),
         claim_manifest: volume.policy.protection.claim.clone().unwrap_or_default(),
         labels: volume.policy.labels.clone().into_iter().collect(),
+        ..api::Volume::default()
     }
 }
 
