@@ -208,6 +208,18 @@ fn small_sectors(cluster: &Cluster, guest: &Machine) -> Result<()> {
     pod.stop()
 }
 
+/// A device that the host keeps open, as LVM does with a guest's volume group, does not keep its volume attached.
+fn held_open(cluster: &Cluster, guest: &Machine) -> Result<()> {
+    cluster.create_volume("held", 16 * MIB)?;
+    let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
+    let pod: Kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "held", "")?;
+    pod.start()?;
+    guest.run("setsid sleep 600 <$(ls /dev/ublkb*) >/dev/null 2>&1 & echo $! >/tmp/holder.pid")?;
+    pod.stop()?;
+    ensure!(cluster.volume("held")?["attached_to"].is_null(), "it is still attached");
+    guest.run("kill $(cat /tmp/holder.pid)").map(drop)
+}
+
 /// Stages and publishes a pod's volume, or the way back.
 async fn go(mut driver: NodeClient<Channel>, pod: Kubelet, there: bool) -> Result<(), Status> {
     let (stage, publish, unpublish, unstage) = (pod.stage(), pod.publish(), pod.unpublish(), pod.unstage());
@@ -358,6 +370,7 @@ fn a_ublk_device_outlives_engine_driver_and_keeper_and_fails_once_fenced() -> Re
         ensure!(total > 130 << 20, "the filesystem has {total} bytes");
         ends(cluster, guest, kubelet, Way::Ublk)?;
         small_sectors(cluster, guest)?;
+        held_open(cluster, guest)?;
         println!("{}", many(cluster, guest, Way::Ublk)?);
         Ok(())
     })

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,8 @@ use crate::wire::{DeviceInfo, Parameters, feature, state};
 const NOTICE_TIME_MAX: Duration = Duration::from_secs(20);
 /// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long the users of a device that has ended are waited for.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// What a device is to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +34,7 @@ pub struct DeviceSpec {
 /// A device that this process serves.
 #[derive(Debug)]
 pub struct Device {
-    control: Control,
+    control: Arc<Mutex<Control>>,
     id: u32,
     /// Another process has served it before, and its requests wait.
     is_found: bool,
@@ -82,7 +84,7 @@ pub fn find(tag: u64) -> io::Result<Option<u32>> {
 /// The kernel's.
 pub fn remove(tag: u64) -> io::Result<()> {
     match find(tag)? {
-        Some(id) => Control::open()?.stop(id).and_then(|()| Control::open()?.delete(id)),
+        Some(id) => end(&Arc::new(Mutex::new(Control::open()?)), id),
         None => Ok(()),
     }
 }
@@ -104,12 +106,12 @@ impl Device {
             None => add(&mut control, wanted)?,
         };
         let device = Self {
-            control,
+            control: Arc::new(Mutex::new(control)),
             id,
             is_found: found.is_some(),
         };
         let file = Arc::new(device.channel()?);
-        let (ready, is_ready) = std::sync::mpsc::channel();
+        let (ready, is_ready) = mpsc::channel();
         thread::Builder::new().name(format!("ublk {id}")).spawn(move || {
             // The kernel wants all of a device's requests from the thread that asked first.
             let (queue, said) = match Queue::new(file) {
@@ -147,9 +149,9 @@ impl Device {
     /// The kernel's.
     pub fn start(&mut self) -> io::Result<PathBuf> {
         if self.is_found {
-            self.control.end_recovery(self.id)?;
+            lock(&self.control).end_recovery(self.id)?;
         } else {
-            self.control.start(self.id)?;
+            lock(&self.control).start(self.id)?;
         }
         Ok(PathBuf::from(format!("/dev/ublkb{}", self.id)))
     }
@@ -159,7 +161,7 @@ impl Device {
     /// # Errors
     /// `Unsupported` before Linux 6.16.
     pub fn grow(&mut self, size_bytes: u64) -> io::Result<()> {
-        self.control.update_size(self.id, size_bytes)
+        lock(&self.control).update_size(self.id, size_bytes)
     }
 
     /// Ends the device. Whoever uses it still gets errors.
@@ -167,9 +169,27 @@ impl Device {
     /// # Errors
     /// The kernel's.
     pub fn end(&mut self) -> io::Result<()> {
-        self.control.stop(self.id)?;
-        self.control.delete(self.id)
+        end(&self.control, self.id)
     }
+}
+
+fn lock(control: &Mutex<Control>) -> MutexGuard<'_, Control> {
+    control.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The kernel removes a device at once, but answers only when its last user has closed it. That may be never, as with a logical volume
+/// that the host has activated on it, and such a user must not keep the volume attached.
+fn end(control: &Arc<Mutex<Control>>, id: u32) -> io::Result<()> {
+    lock(control).stop(id)?;
+    let (control, (sender, receiver)) = (Arc::clone(control), mpsc::channel());
+    thread::Builder::new().spawn(move || sender.send(lock(&control).delete(id)))?;
+    receiver.recv_timeout(CLOSE_TIME_MAX).unwrap_or_else(|_| {
+        tracing::warn!(
+            id,
+            "the volume's device is still open, perhaps by LVM or multipathd: all I/O on it fails"
+        );
+        Ok(())
+    })
 }
 
 fn add(control: &mut Control, wanted: DeviceSpec) -> io::Result<u32> {
