@@ -1,6 +1,7 @@
 //! `cairn disk devices`, `cairn disk add` and `cairn disk pools`: lists the nodes' devices, claims them, and shows the pools.
 
 use cairn_api::control;
+use cairn_api::features::Feature;
 use tonic::Response;
 
 use crate::args::{AddDiskArgs, DevicesArgs, MoveDiskArgs, PoolsArgs};
@@ -9,7 +10,7 @@ use crate::error::{CliError, Kind, report};
 use crate::output::remark;
 use crate::views::{AddedDiskView, DeviceListView, DeviceView, DiskView, PoolListView};
 
-/// A node's name, and the address of its control API.
+/// A node's name, and the address at which its requests are made.
 struct Engine {
     node: String,
     address: String,
@@ -26,7 +27,7 @@ pub(crate) async fn list(context: &Context, args: &DevicesArgs) -> Result<(), Cl
     for Engine { node, address } in &engines {
         let doing = format!("cannot list the devices of node '{node}'");
         let request = async |client: &mut cairn_client::Client| {
-            let request = control::ListDevicesRequest {};
+            let request = control::ListDevicesRequest { node: node.clone() };
             client.list_devices(request).await.map(Response::into_inner)
         };
         match context.engines.ask(address, &doing, request).await {
@@ -100,8 +101,9 @@ async fn send(
     context: &Context,
     engine: &Engine,
     doing: &str,
-    request: control::AddDiskRequest,
+    mut request: control::AddDiskRequest,
 ) -> Result<(), CliError> {
+    request.node.clone_from(&engine.node);
     let disk = context
         .engines
         .ask(&engine.address, doing, async |client| {
@@ -134,11 +136,18 @@ pub(crate) async fn pools(context: &Context, args: &PoolsArgs) -> Result<(), Cli
 async fn engines(context: &Context) -> Result<Vec<Engine>, CliError> {
     match context.cluster().await {
         Ok(cluster) => {
+            // Whoever uses an engine's socket, as in its pod, may have no certificate for the others. That engine forwards.
+            let socket: Option<&String> = match context.engines.addresses() {
+                [only] if only.starts_with("unix:") => Some(only),
+                _ => None,
+            };
+            let socket: Option<&String> =
+                socket.filter(|_| cluster.engine_without(Feature::DeviceForwarding).is_none());
             let nodes = cluster.nodes.into_iter().filter_map(|node| node.spec);
             let mut engines: Vec<Engine> = nodes
                 .map(|spec| Engine {
                     node: spec.name,
-                    address: spec.control_address,
+                    address: socket.cloned().unwrap_or(spec.control_address),
                 })
                 .collect();
             engines.sort_by(|one, other| one.node.cmp(&other.node));

@@ -39,6 +39,8 @@ pub enum Feature {
     SalvageWithClones,
     /// Atomic updates of several settings, and steps of Cairn's own that no quota or label limit refuses.
     Spec,
+    /// Requests for the devices of another node.
+    DeviceForwarding,
 }
 
 impl Feature {
@@ -60,7 +62,7 @@ impl Feature {
             Self::Undo | Self::Copies => 8,
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
-            Self::Spec => 11,
+            Self::Spec | Self::DeviceForwarding => 11,
         }
     }
 }

@@ -11,6 +11,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::config::Credentials;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, procfs};
+use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// What thousands of strangers may take of three engines' memory.
@@ -128,6 +129,30 @@ impl Told {
         ensure!(text.contains(words), "'{words}' is not in: {text}");
         Ok(())
     }
+}
+
+#[test]
+fn the_user_of_an_engines_socket_reaches_the_devices_of_other_nodes() -> Result<()> {
+    let guarded = Guarded::start()?;
+    let socket: PathBuf = guarded.cluster.engines[0]
+        .config
+        .control_socket()
+        .context("no socket")?;
+    let ask = |words: &str| {
+        let line: String = format!("{words} --engine unix:{}", socket.display());
+        guarded.ask("nobody", &Vec::from_iter(line.split(' ')))?.ok(words)
+    };
+    let place: String = format!("b:{}", guarded.dir.display());
+    ask("disk devices b")?;
+    ask(&format!("disk add {place} --size 100MiB --reserve 0% --pool first"))?;
+    ask(&format!("disk move {place}/cairn.disk --pool second"))?;
+    let listed: Value = ask("disk list -o json")?.json()?;
+    let mut disks = listed["disks"].as_array().into_iter().flatten();
+    ensure!(
+        disks.any(|disk| disk["node"] == "b" && disk["pool"] == "second"),
+        "{listed}"
+    );
+    Ok(())
 }
 
 #[test]

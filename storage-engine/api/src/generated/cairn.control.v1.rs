@@ -148,8 +148,12 @@ pub struct NvmeHealth {
     pub media_errors: u64,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListDevicesRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDevicesRequest {
+    /// as in AddDiskRequest
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListDevicesReply {
@@ -221,6 +225,10 @@ pub struct AddDiskRequest {
     /// `path` is a directory, and the disk is the file `cairn.disk` in it. That is created or enlarged as needed. Earlier releases refuse it.
     #[prost(message, optional, tag = "6")]
     pub directory: ::core::option::Option<DirectoryDisk>,
+    /// The name of the node that has it; empty for the engine that is asked. Engines before version 11 of the rules ignore it, and would
+    /// use a device of their own.
+    #[prost(string, tag = "7")]
+    pub node: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

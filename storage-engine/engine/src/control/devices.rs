@@ -18,20 +18,39 @@ use cairn_catalogue::planner::admission;
 use cairn_client::{regions, sysfs};
 use cairn_reactor::backing::is_being_written;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::directory::DirectoryDisk;
 use crate::config::DiskConfig;
 use crate::devices::{Device, Own, whose};
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
-use crate::peers::{convert, node, observe, route};
+use crate::peers::{convert, lookup, node, observe, route};
 use crate::state::Engine;
+use crate::state::channels::Client;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
 const START_PATIENCE: Duration = Duration::from_secs(10);
 /// How long the reply waits for the catalogue to hear of another pool.
 const REGISTER_PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// The engine that a request is for, if that is another one.
+pub(super) fn other_engine<T>(engine: &Engine, request: &Request<T>, node: &str) -> Result<Option<Client>, Status> {
+    if node.is_empty() || node == engine.config.name {
+        return Ok(None);
+    }
+    if route::was_passed_on(request) {
+        return Err(Status::failed_precondition(format!(
+            "engine '{}' answers at the address of node '{node}'",
+            engine.config.name
+        )));
+    }
+    let view: Arc<Catalogue> = engine.meta.view();
+    engine
+        .channels
+        .client(&lookup::node(&view, node)?.control_address)
+        .map(Some)
+}
 
 /// The devices of this machine.
 pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Status> {
@@ -51,7 +70,7 @@ fn belongings(engine: &Engine) -> Own {
             .disks
             .views()
             .iter()
-            .filter_map(|view| Some((view.id()?, view.config.pool.clone())))
+            .filter_map(|view| Some((view.id().or(view.expected)?, view.config.pool.clone())))
             .collect(),
     }
 }
@@ -137,7 +156,7 @@ async fn take_in(engine: &Arc<Engine>, target: Target, pool: String, count: u8) 
     if let Some(view) = &target.own {
         if view.config.pool != pool {
             return Err(Status::already_exists(format!(
-                "'{0}' is a disk of engine '{1}' already, in pool '{2}': `cairn disk move {1}:{0} --pool {pool}` changes that",
+                "'{0}' is a disk of engine '{1}' already, in pool '{2}': add it with that pool. `cairn disk move {1}:{0} --pool {pool}` changes the pool",
                 target.path.display(),
                 engine.config.name,
                 view.config.pool
@@ -329,6 +348,7 @@ impl Target {
         let problem: Option<String> = label.as_ref().and_then(|label| whose(&belongings(engine), label));
         let refuse = |reason: &str| Status::failed_precondition(format!("'{}' {reason}", path.display()));
         let own: Option<DiskView> = own(engine, label.as_ref());
+        let is_new: bool = own.as_ref().map_or(problem.is_none(), |view| view.id().is_none());
         let inode = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
         match own.as_ref().filter(|view| view.thread.is_some()) {
             Some(view) if inode(&view.config.path) != inode(path) => {
@@ -337,7 +357,7 @@ impl Target {
                     view.config.path.display()
                 )));
             }
-            None if problem.is_none() && own.is_none() && is_being_written(path) => {
+            None if is_new && is_being_written(path) => {
                 return Err(refuse("is open for writing in another program"));
             }
             _ => {}
@@ -359,9 +379,11 @@ impl Target {
     }
 }
 
+/// A disk that is missing counts, so that it returns to its own pool.
 fn own(engine: &Engine, label: Option<&DiskLabel>) -> Option<DiskView> {
     let disk = label?.disk;
-    engine.disks.views().into_iter().find(|view| view.id() == Some(disk))
+    let mut views = engine.disks.views().into_iter();
+    views.find(|view| view.id().or(view.expected) == Some(disk))
 }
 
 /// The disk once it serves, or as it is after a while. Without a cluster it waits for one.

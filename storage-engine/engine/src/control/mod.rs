@@ -180,11 +180,17 @@ impl Control for ControlService {
             .map(Response::new)
     }
 
-    async fn list_devices(&self, _request: Request<api::ListDevicesRequest>) -> Reply<api::ListDevicesReply> {
+    async fn list_devices(&self, request: Request<api::ListDevicesRequest>) -> Reply<api::ListDevicesReply> {
+        if let Some(mut other) = devices::other_engine(&self.engine, &request, &request.get_ref().node)? {
+            return other.list_devices(route::pass_on(request.into_inner())).await;
+        }
         devices::list(&self.engine).await.map(Response::new)
     }
 
     async fn add_disk(&self, request: Request<api::AddDiskRequest>) -> Reply<api::Disk> {
+        if let Some(mut other) = devices::other_engine(&self.engine, &request, &request.get_ref().node)? {
+            return other.add_disk(route::pass_on(request.into_inner())).await;
+        }
         let engine = Arc::clone(&self.engine);
         // It goes on if whoever asked goes away: a disk that is half there is of no use to anybody.
         let task = spawn_boxed(async move { devices::add(&engine, request.get_ref()).await });
