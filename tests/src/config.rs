@@ -95,9 +95,10 @@ impl Config {
         SocketAddr::new(self.address, port)
     }
 
-    /// Only an engine in a network namespace has one: it cannot be reached on loopback.
+    /// Only an engine that loopback does not reach has one: in a network namespace, or one that asks everybody for a certificate.
     pub fn control_socket(&self) -> Option<PathBuf> {
-        self.namespace.as_ref().map(|_| self.socket.with_extension("ctl"))
+        let is_guarded: bool = self.credentials.as_ref().is_some_and(|own| own.required);
+        (self.namespace.is_some() || is_guarded).then(|| self.socket.with_extension("ctl"))
     }
 
     /// The file's text.

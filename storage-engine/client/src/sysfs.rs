@@ -50,12 +50,6 @@ impl Default for Places {
     }
 }
 
-/// The nodes of all devices that could hold a disk.
-pub fn nodes(places: &Places) -> Vec<PathBuf> {
-    let known = list(places).unwrap_or_default();
-    known.iter().map(|known| places.node(&known.name)).collect()
-}
-
 /// A device as the kernel tells of it.
 #[derive(Clone, Default, Debug)]
 pub struct KernelDevice {

@@ -580,5 +580,13 @@ fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblo
             expected_bytes,
         });
     }
-    Ok(superblock)
+    // Only what lies beyond the disk counts: a volume may contain any signature. The reads are too small for direct I/O.
+    let beyond = || recognise::raid_member(&File::open(path).ok()?, superblock.device_size, size_bytes).ok()?;
+    match (size_bytes > superblock.device_size).then(beyond).flatten() {
+        Some(found) => Err(DiskError::RaidMember {
+            path: path.to_owned(),
+            found,
+        }),
+        None => Ok(superblock),
+    }
 }

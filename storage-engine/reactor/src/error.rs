@@ -188,6 +188,14 @@ pub enum DiskError {
         /// What is wrong with it.
         source: Box<ChooseError>,
     },
+    /// The disk is on a mirror, and this is one side of it. Writes to it would be lost when the mirror is assembled.
+    #[error("{path} is {found} that holds a Cairn disk: assemble the array, and use its device")]
+    RaidMember {
+        /// The member.
+        path: PathBuf,
+        /// What kind it is.
+        found: &'static str,
+    },
     /// The device is shorter than it was.
     #[error(
         "disk {path} is truncated: it has {found_bytes} bytes, its superblock says {expected_bytes}. \

@@ -174,23 +174,43 @@ fn mbr(start: &[u8]) -> Option<&'static str> {
     (has(start, 510, &[0x55, 0xaa]) && (0..4).any(in_use)).then_some("an MBR partition table")
 }
 
-/// Signatures that live at the end: the backup GPT, and md RAID metadata of versions 0.90 and 1.0.
+/// Signatures that live at the end: the backup GPT, and the metadata of RAID members.
 fn at_end(file: &File, size_bytes: u64) -> io::Result<Option<&'static str>> {
-    let raid = 0xa92b_4efc_u32.to_le_bytes();
-    let sectors = size_bytes / 512;
-    let candidates: [(Option<u64>, &[u8], &'static str); 3] = [
-        (sectors.checked_sub(1), b"EFI PART", "a backup GPT partition table"),
+    let last: AlignedBuffer = read_at(file, (size_bytes / 512).saturating_sub(1) * 512, 512, size_bytes)?;
+    if has(last.as_slice(), 0, b"EFI PART") {
+        return Ok(Some("a backup GPT partition table"));
+    }
+    raid_member(file, 0, size_bytes)
+}
+
+/// RAID metadata at the end of a device, from the offset `from` on. Such a member of a mirror begins with the array's content.
+pub(crate) fn raid_member(file: &File, from: u64, size_bytes: u64) -> io::Result<Option<&'static str>> {
+    const MD: &[u8] = &0xa92b_4efc_u32.to_le_bytes();
+    let sectors: u64 = size_bytes / 512;
+    let candidates: [(Option<u64>, &[u8], &'static str); 4] = [
+        // Versions 1.0 and 0.90.
         (
             sectors.checked_sub(16).map(|sector| sector & !7),
-            &raid,
+            MD,
             "a member of an md RAID array",
         ),
-        ((sectors & !127).checked_sub(128), &raid, "a member of an md RAID array"),
+        ((sectors & !127).checked_sub(128), MD, "a member of an md RAID array"),
+        (
+            sectors.checked_sub(2),
+            b"Intel Raid ISM Cfg Sig. ",
+            "a member of an Intel RAID array",
+        ),
+        (
+            sectors.checked_sub(1),
+            b"\xde\x11\xde\x11",
+            "a member of a DDF RAID array",
+        ),
     ];
     for (sector, magic, name) in candidates {
-        let Some(sector) = sector else { continue };
-        let bytes = read_at(file, sector * 512, 512, size_bytes)?;
-        if has(bytes.as_slice(), 0, magic) {
+        let Some(sector) = sector.filter(|sector| sector * 512 >= from) else {
+            continue;
+        };
+        if has(read_at(file, sector * 512, 512, size_bytes)?.as_slice(), 0, magic) {
             return Ok(Some(name));
         }
     }

@@ -171,6 +171,53 @@ impl Drop for Loop {
     }
 }
 
+#[test]
+fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() -> Result<()> {
+    one_engine(|cluster| {
+        let [file, first, second]: [PathBuf; 3] = ["late", "first", "second"].map(|name| cluster.dir().join(name));
+        File::create(&file)?.set_len(128 << 20)?;
+        let late: Loop = Loop::over(&file)?;
+        let cairn = |cluster: &Cluster, words: &str| cluster.cairn().args(words.split(' '));
+        let add: String = format!("disk add a:{} --pool", late.device.display());
+        cairn(cluster, &format!("{add} late")).ok()?;
+        cairn(cluster, "volume create w --size 1MiB --replicas 1 --pool late").ok()?;
+        Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.write(0, &[7; BLOCK])?;
+        cluster.engines[0].terminate(PATIENCE)?;
+
+        // A device without blocks stands for an array that is not assembled, and keeps its name from other tests.
+        let resized = || {
+            Tool::new(system("losetup"))
+                .arg("--set-capacity")
+                .arg(&late.device)
+                .ok()
+        };
+        let content: Vec<u8> = fs::read(&file)?;
+        [&first, &second]
+            .iter()
+            .try_for_each(|copy| fs::write(copy, &content))?;
+        let _copies: [Loop; 2] = [Loop::over(&first)?, Loop::over(&second)?];
+        File::create(&file)?;
+        resized()?;
+        cluster.start_engines()?;
+        wait::until("the disk is missing", PATIENCE, || {
+            let said: String = cairn(cluster, "disk list").ok()?.stdout;
+            ensure!(said.contains("all have its id"), "{said}");
+            Ok(())
+        })?;
+
+        fs::write(&file, &content)?;
+        resized()?;
+        let refused: String = cairn(cluster, &format!("{add} other")).run()?.stderr;
+        ensure!(refused.contains("in pool 'late'"), "{refused}");
+        wait::until("its volume serves", 2 * PATIENCE, || {
+            ensure!(cluster.volume("w")?["health"] == "healthy");
+            Ok(())
+        })?;
+        ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.read(0, 4096)? == [7; BLOCK]);
+        cluster.engines[0].kill()
+    })
+}
+
 /// Where the first segment of a disk of 256 MiB begins, and the last two, in which nothing is yet.
 const SEGMENTS: [u64; 3] = [1 << 20, 245 << 20, 249 << 20];
 

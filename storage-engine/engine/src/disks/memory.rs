@@ -3,11 +3,12 @@
 //! A disk is identified by the id in its superblock. Its path is only a hint, because the kernel may name devices differently after a
 //! reboot.
 
-use std::io::{Error, ErrorKind};
+use std::fs::File;
+use std::io::{Error, ErrorKind, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use cairn_api::ids::DiskId;
-use cairn_client::sysfs;
+use cairn_client::sysfs::{self, Places};
 use serde::{Deserialize, Serialize};
 
 use super::directory::Mount;
@@ -90,16 +91,12 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
             continue;
         }
         // First, since a filesystem may be mounted during the search.
-        let absent_on: Option<Mount> = Mount::of(&added.path).filter(|_| !added.path.is_file());
-        let place = find(backend.as_ref(), &added);
+        let absent_on: Option<Mount> = searched_on(backend.as_ref(), &added.path).filter(|_| !added.path.exists());
+        let place: Result<PathBuf, String> = find(backend.as_ref(), &added);
         let config = defaults.disk(place.clone().unwrap_or(added.path), added.pool);
-        let problem = match place {
-            Some(_) => disks.add(&config).err().map(|error| error.to_string()),
-            None => Some(format!(
-                "disk {} was added to this engine and is not there any more",
-                added.id
-            )),
-        };
+        let problem: Option<String> = place
+            .and_then(|_| disks.add(&config).map_err(|error| error.to_string()))
+            .err();
         if let Some(problem) = problem {
             disks.miss(added.id, config, problem, absent_on);
         }
@@ -107,16 +104,47 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
     Ok(())
 }
 
-/// Where the disk is: where it was, or behind whichever device has its id.
-fn find(backend: &dyn DiskBackend, added: &Added) -> Option<PathBuf> {
+/// The mount on which a disk's path is, unless that is a device which is not there. A disk that appears on the mount where it was
+/// missing was copied there, and so was one that appears on a device that held something else.
+pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Mount> {
+    let has_content = || {
+        File::open(path)
+            .and_then(|mut file| file.seek(SeekFrom::End(0)))
+            .is_ok_and(|bytes| bytes > 0)
+    };
+    Mount::of(path).filter(|_| !path.starts_with(backend.places().dev) || has_content())
+}
+
+/// Where the disk is: where it was, or behind the one device that has its id. Otherwise the reason why it is missing.
+fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
     let is_it = |path: &Path| {
         let label = backend.peek(path).ok().flatten();
         label.is_some_and(|label| label.disk == added.id)
     };
     if is_it(&added.path) {
-        return Some(added.path.clone());
+        return Ok(added.path.clone());
     }
-    sysfs::nodes(&backend.places()).into_iter().find(|path| is_it(path))
+    let places: Places = backend.places();
+    // A device that another one stands on, such as a path of a multipath device, shows that one's content.
+    let mut found: Vec<PathBuf> = sysfs::list(&places)
+        .unwrap_or_default()
+        .iter()
+        .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
+        .map(|device| places.node(&device.name))
+        .filter(|path| is_it(path))
+        .collect();
+    match found.len() {
+        0 => Err(format!(
+            "disk {} was added to this engine and is not there any more",
+            added.id
+        )),
+        1 => Ok(found.remove(0)),
+        _ => Err(format!(
+            "disk {} is not at its path, and {} all have its id: add the one that is current with `cairn disk add`",
+            added.id,
+            Vec::from_iter(found.iter().map(|path| path.display().to_string())).join(" and ")
+        )),
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing file is opened when its filesystem is mounted.
+//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing one is opened when it is back at its path.
 //!
-//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A file that
-//! appears on the mount where it was absent is left to a person: it may be half of a copy, and opening that would make the whole one count
+//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A disk that
+//! was copied to its path ([`memory::searched_on`]) is left to a person: it may be half of a copy, and opening that would make the whole one count
 //! as rolled back. Any other is tried at each look, since its filesystem may be read-only at first.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::watch::Task;
 use crate::disks::directory::{Mount, Space};
-use crate::disks::{DiskBackend, DiskError, DiskState, DiskView, growth};
+use crate::disks::{DiskBackend, DiskError, DiskState, DiskView, growth, memory};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -107,8 +107,8 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
     let examine = move || {
         // First, so that a mount during this look is left for the next one to find.
-        let mount: Option<Mount> = Mount::of(&path);
-        if !path.is_file() || is_being_written(&path) {
+        let mount: Option<Mount> = memory::searched_on(backend.as_ref(), &path);
+        if mount.is_none() || !path.exists() || path.is_dir() || is_being_written(&path) {
             return Ok((mount, false));
         }
         let label = backend.peek(&path);

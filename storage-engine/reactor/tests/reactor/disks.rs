@@ -189,6 +189,32 @@ fn a_truncated_disk_is_named_and_left_alone() {
 }
 
 #[test]
+fn one_side_of_a_mirror_is_refused_but_a_disk_may_contain_any_signature() {
+    const TAIL: u64 = 128 << 10;
+    let md: &[u8] = &0xa92b_4efc_u32.to_le_bytes();
+    // By their distance from the end: md 1.0 and 0.90, Intel's and DDF.
+    let signatures: [(u64, &[u8]); 4] = [
+        (8192, md),
+        (65_536, md),
+        (1024, b"Intel Raid ISM Cfg Sig. "),
+        (512, b"\xde\x11\xde\x11"),
+    ];
+    let bench = Bench::new();
+    let path = bench.format("disk", DISK_SIZE);
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(md, DISK_SIZE - 65_536).unwrap();
+    for (distance, magic) in signatures {
+        file.set_len(DISK_SIZE + 512).unwrap();
+        disk::open(&path, None).unwrap();
+        file.set_len(DISK_SIZE + TAIL).unwrap();
+        file.write_all_at(magic, DISK_SIZE + TAIL - distance).unwrap();
+        for error in [disk::open(&path, None).unwrap_err(), disk::inspect(&path).unwrap_err()] {
+            assert!(matches!(error, DiskError::RaidMember { .. }), "{error}");
+        }
+    }
+}
+
+#[test]
 fn one_corrupt_superblock_is_survived_and_two_are_named() {
     let bench = Bench::new();
     let path = bench.format("disk", DISK_SIZE);
