@@ -321,7 +321,7 @@ pub(crate) async fn devices(context: &Context, address: &str) -> Result<control:
     engines
         .ask(address, "the engine cannot list its devices", async |client| {
             client
-                .list_devices(control::ListDevicesRequest {})
+                .list_devices(control::ListDevicesRequest::default())
                 .await
                 .map(Response::into_inner)
         })

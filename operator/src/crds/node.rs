@@ -121,6 +121,9 @@ pub(crate) struct DiskStatus {
     /// Of a file: the size of its filesystem in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filesystem_bytes: Option<i64>,
+    /// Whether it has failed, hangs or is missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) failed: bool,
     /// Whether it still serves, but is about to fail. `cairn disk list` says why.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) failing: bool,

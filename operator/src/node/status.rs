@@ -135,6 +135,7 @@ fn disk(disk: &Disk) -> DiskStatus {
         size_bytes: i64::try_from(disk.size_bytes).unwrap_or(i64::MAX),
         filesystem_bytes: i64::try_from(disk.filesystem_bytes).ok().filter(|bytes| *bytes > 0),
         failing: disk.health.as_ref().is_some_and(|health| !health.symptoms.is_empty()),
+        failed: matches!(disk.condition(), DiskCondition::Failed | DiskCondition::Unresponsive),
         removed: disk.removed,
     }
 }

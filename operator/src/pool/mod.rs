@@ -120,6 +120,7 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
     let mut applied = Applied::default();
     for claim in &plan.claims {
         let request = control::AddDiskRequest {
+            node: String::new(),
             path: claim.path.clone(),
             pool: name.to_owned(),
             unnamed: !claim.named,

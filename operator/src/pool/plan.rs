@@ -26,6 +26,8 @@ pub(super) struct Claim {
 pub(super) struct Plan {
     /// Disks that the pool has, without those that were replaced or removed.
     pub(super) disks: Vec<ClaimedDevice>,
+    /// Those of them that have failed, hang or are missing.
+    pub(super) failed: Vec<String>,
     /// Those of them that are about to fail.
     pub(super) failing: Vec<String>,
     /// Devices to claim now.
@@ -54,6 +56,8 @@ impl Plan {
             let name: &str = node.metadata.name.as_deref().unwrap_or_default();
             let disks = node.status.iter().flat_map(|status| &status.disks);
             for disk in disks.filter(|disk| disk.pool == pool && !disk.removed) {
+                plan.failed
+                    .extend(disk.failed.then(|| format!("{} of {name}", disk.path)));
                 plan.failing
                     .extend(disk.failing.then(|| format!("{} of {name}", disk.path)));
                 plan.disks.push(ClaimedDevice {

@@ -133,6 +133,13 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
 
 /// What else is to be said of a pool that has nothing to claim now.
 fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
+    if !plan.failed.is_empty() {
+        let message: String = format!(
+            "these disks have failed, hang or are missing: {}. `cairn disk list` says why",
+            listed(&plan.failed)
+        );
+        return Some(Finding::new(about, State::Bad, "DiskFailed", message));
+    }
     if !plan.failing.is_empty() {
         let message: String = format!(
             "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
@@ -248,6 +255,8 @@ mod tests {
         assert_eq!(reasons(&plan, promised), ["Overcommitted", "AllClaimed"]);
         plan.failing = vec!["z".to_owned()];
         assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DiskFailing"]);
+        plan.failed = vec!["w".to_owned()];
+        assert_eq!(reasons(&plan, None), ["DiskFailed", "DiskFailed"]);
         plan.blocked = vec!["y".to_owned()];
         assert_eq!(reasons(&plan, pool(3, 1 << 30)), ["Serving", "DeviceRefused"]);
     }

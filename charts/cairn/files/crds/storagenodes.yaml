@@ -169,6 +169,9 @@ spec:
                       capacity:
                         description: Usable capacity.
                         type: string
+                      failed:
+                        description: Whether it has failed, hangs or is missing.
+                        type: boolean
                       failing:
                         description: Whether it still serves, but is about to fail. `cairn disk list` says why.
                         type: boolean
