@@ -72,7 +72,7 @@ pub struct RevertArgs {
     /// Stop a revert in progress, and restore the content that it began with
     #[arg(long, group = "mode", conflicts_with = "to")]
     pub cancel: bool,
-    /// The name for the snapshot of the present content. With the same name again, the command only waits
+    /// The name for the snapshot of the present content. With the same name again, the command only waits, and fails if the volume was attached since
     #[arg(long, value_name = "NAME", conflicts_with = "mode")]
     pub undo_snapshot: Option<String>,
 }

@@ -1,8 +1,10 @@
 //! `cairn volume revert`, `points` and `protect`.
 
 use cairn_api::control::{self, RevertPlan, RevertProgress};
+use cairn_api::features::Feature;
 use cairn_api::history::{Point, REVERT_HOLDER, Rollout};
 use cairn_api::labels::ROLLOUT;
+use cairn_api::reserved::Owner;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
@@ -27,6 +29,10 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         moments::relative(to).or_else(|| parse_instant(to).ok()),
     )
     .await?;
+    if args.keep && Owner::of(&plan.to).is_worker() {
+        let doing: String = format!("cannot keep {name}@{}, which its backup or copy will delete", plan.to);
+        context.require(Feature::History, &doing).await?;
+    }
     if args.keep || args.preview.is_some() {
         revert::keep(&context.engines, name, &plan).await?;
         remark(&format!(

@@ -3,6 +3,7 @@
 use cairn_api::control::{self, VolumeState};
 use cairn_api::features::Feature;
 use cairn_api::reason::Reason;
+use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
 use tonic::Response;
@@ -296,7 +297,16 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         })
         .await;
     let until_unix_s: u64 = match deleted {
-        Ok(reply) => reply.get_ref().binned_until_unix_s,
+        Ok(reply) => {
+            let control::DeleteVolumeReply {
+                binned_until_unix_s,
+                warning,
+            } = reply.into_inner();
+            if !warning.is_empty() {
+                remark(&format!("warning: {warning}"));
+            }
+            binned_until_unix_s
+        }
         Err(error) if error.reason == Some(Reason::HasSnapshots) => {
             return Err(CliError {
                 kind: Kind::Refused,
@@ -354,7 +364,7 @@ async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
         .unwrap_or_default()
         .snapshots
         .into_iter()
-        .map(|snapshot| cairn_backup::is_for_backup(&snapshot.name).then_some(snapshot.name));
+        .map(|snapshot| Owner::of(&snapshot.name).is_worker().then_some(snapshot.name));
     names.collect::<Option<Vec<String>>>().unwrap_or_default()
 }
 

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use cairn_api::claims::BRANCH_PREFIX;
 use cairn_api::control as api;
 use cairn_api::control::SnapshotState;
+use cairn_api::reserved::Owner;
 use tonic::{Code, Status};
 
 use super::backups::{self, RATE, TARGET};
@@ -166,7 +167,7 @@ impl ControllerService {
     /// They are kept for a next backup only, and would keep a deleted volume's space for ever.
     pub(super) async fn drop_snapshots_of_backups(&self, volume: &str) -> Result<(), Status> {
         for snapshot in self.snapshots(volume, "").await? {
-            if cairn_backup::is_for_backup(&snapshot.name) || snapshot.of_revert {
+            if Owner::of(&snapshot.name).is_worker() || snapshot.of_revert {
                 self.drop_snapshot(&told(&snapshot).snapshot_id).await?;
             }
         }
@@ -182,7 +183,7 @@ impl ControllerService {
             return Ok(());
         };
         let request = api::DeleteSnapshotRequest {
-            now: cairn_backup::is_for_backup(&id.name),
+            now: Owner::of(&id.name).is_worker(),
             volume: id.volume.clone(),
             name: id.name.clone(),
         };

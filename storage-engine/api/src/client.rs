@@ -122,6 +122,11 @@ pub fn is_standby(holder: NodeId) -> bool {
         .starts_with(&const { upper_half(digest(STANDBY)).to_be_bytes() })
 }
 
+/// Whether a volume's holder may be writing a round.
+pub fn is_worker(holder: NodeId) -> bool {
+    is_standby(holder) && holder != ClientId::EXPIRED_LEASE.to_holder()
+}
+
 const fn upper_half(digest: u64) -> u64 {
     (digest >> 12 << 16) | ((VERSION as u64) << 8) | (digest & 0xfff)
 }

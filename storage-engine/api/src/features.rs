@@ -4,7 +4,7 @@
 //! never has to find out with a call that fails.
 
 /// The version of the catalogue's rules in this release.
-pub const RULES: u32 = 11;
+pub const RULES: u32 = 12;
 
 /// Something that engines have from one version of the rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +41,8 @@ pub enum Feature {
     Spec,
     /// Requests for the devices of another node.
     DeviceForwarding,
+    /// Kept snapshots of workers, a copy's rewrite of a volume, the epoch of a revert, and the provenance of a volume that has slept.
+    History,
 }
 
 impl Feature {
@@ -63,6 +65,7 @@ impl Feature {
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
+            Self::History => 12,
         }
     }
 }

@@ -19,7 +19,11 @@ pub mod labels;
 pub mod limits;
 pub mod quota;
 pub mod reason;
+#[cfg(test)]
+mod reference_pages;
 pub mod reserved;
 pub mod spec;
+#[cfg(feature = "grpc")]
+pub mod state;
 pub mod units;
 pub mod volume_device;

@@ -494,8 +494,9 @@ impl Catalogue {
 
     /// The snapshot of a volume of that name.
     pub fn snapshot_by_name(&self, group: GroupId, name: &str) -> Option<&SnapshotRecord> {
-        self.snapshots_of(group)
-            .find(|snapshot| snapshot.name == name && !snapshot.hidden)
+        self.snapshots_of(group).find(|snapshot| {
+            !snapshot.hidden && (snapshot.name == name || (snapshot.is_kept && snapshot.kept_name() == name))
+        })
     }
 
     /// The snapshots of an attempt, on the volumes that it was for.

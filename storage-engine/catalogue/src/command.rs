@@ -501,6 +501,8 @@ pub struct Sleep {
     pub encryption: Option<PlannedEncryption>,
     /// Only for a volume that sleeps already: its new disks.
     pub places: Vec<(NodeId, DiskId)>,
+    /// Whether the record keeps what the volume was created from. That needs version 12 of the rules.
+    pub keeps_provenance: bool,
 }
 
 impl From<TenancyCommand> for Command {

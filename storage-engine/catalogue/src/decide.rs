@@ -185,7 +185,10 @@ fn decide_on_undo(catalogue: &Catalogue, command: &UndoCommand) -> Decision {
             target,
             name,
             unix_s,
-        } => history::revert(catalogue, *group, *target, name, *unix_s),
+            reverted_epoch,
+        } => history::revert(catalogue, *group, *target, name, *unix_s, *reverted_epoch),
+        UndoCommand::Disown(group, id) => history::disown(catalogue, *group, *id),
+        UndoCommand::SetKept(group, id, is_kept) => history::set_kept(catalogue, *group, *id, *is_kept),
     }
 }
 

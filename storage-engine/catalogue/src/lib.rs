@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `records`, `policy`, `sharing`, `undo`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
+//! | `records`, `policy`, `sharing`, `undo`, `holders`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
 //! | `accounts`, [`quota`], [`tiering`] | what tenants may use and have used; when a volume may sleep |
 //! | `catalogue` | the state: all records |
 //! | `command`, `change` | commands and their results |
@@ -41,6 +41,7 @@ pub mod duties;
 mod former;
 pub mod generation;
 mod group;
+mod holders;
 mod indices;
 pub mod journal;
 mod layout;
@@ -94,7 +95,8 @@ pub use sharing::{Sharer, Sharing, SharingChange};
 pub use table::{Record, Table};
 pub use undo::{Binned, Item, Protection, SnapshotKind, UndoCommand};
 pub use wire::{
-    BackupReport, BackupSpace, Backups, Counter, Meter, Meters, Month, Quota, Reading, Sample, Terms, Tier, UsageRow,
+    BackupReport, BackupSpace, Backups, Counter, Meter, Meters, Month, Quota, Reading, Rewrite, Sample, Terms, Tier,
+    UsageRow,
 };
 
 #[cfg(test)]

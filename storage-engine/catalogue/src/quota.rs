@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded};
-use cairn_api::reserved::is_for_backup;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Refusal};
@@ -33,7 +32,7 @@ fn add<'a>(sum: &mut Use, volume: &VolumeRecord, snapshots: impl Iterator<Item =
     count(
         SNAPSHOTS,
         snapshots
-            .filter(|own| !own.hidden && own.phase != SnapshotPhase::Deleting && !is_for_backup(&own.name))
+            .filter(|own| own.phase != SnapshotPhase::Deleting && own.is_users())
             .count() as u64,
     );
     if volume.hidden {

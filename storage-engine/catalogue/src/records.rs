@@ -445,6 +445,10 @@ pub struct SnapshotRecord {
     pub kind: SnapshotKind,
     /// Whether its filesystem was frozen while it was taken.
     pub frozen: bool,
+    /// A user holds it too, under [`Self::kept_name`].
+    pub is_kept: bool,
+    /// The volume's attachment epoch at the end of the revert that began with this snapshot; 0 if that is not recorded.
+    pub reverted_epoch: u64,
 }
 
 /// What a snapshot belongs to that is made together with others.

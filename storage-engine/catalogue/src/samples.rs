@@ -352,7 +352,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
 pub fn undo_commands() -> impl Strategy<Value = Command> {
     let name = prop::sample::select(vec!["a", "b"]);
     (
-        0..11,
+        0..12,
         2_u64..5,
         prop::option::of(1_u64..4),
         1_u64..3,
@@ -378,6 +378,11 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                 6 => UndoCommand::Protect(
                     item.group,
                     Protection {
+                        rewrite: snapshot.map(|next_snapshot| crate::Rewrite {
+                            from_unix_s: 1,
+                            until_unix_s: unix_s,
+                            next_snapshot,
+                        }),
                         bin_s: snapshot,
                         points: flag,
                         claim: flag.map(|_| name.to_owned()),
@@ -386,7 +391,10 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                 7 => UndoCommand::Keep(item.group, Point { unix_s, tag: 0 }.id()),
                 8 => UndoCommand::Cancel(item.group, SnapshotId(unix_s)),
                 9 => UndoCommand::Frozen(item.group, SnapshotId(unix_s)),
+                10 if flag.is_none() => UndoCommand::Disown(item.group, SnapshotId(unix_s)),
+                10 => UndoCommand::SetKept(item.group, SnapshotId(unix_s), flag == Some(true)),
                 _ => UndoCommand::Revert {
+                    reverted_epoch: unix_s,
                     group: item.group,
                     target: SnapshotId(unix_s),
                     name: name.to_owned(),
@@ -418,6 +426,7 @@ fn tenancy_commands() -> impl Strategy<Value = Command> {
             3 => TenancyCommand::Sleep(
                 group,
                 Sleep {
+                    keeps_provenance: small > 0,
                     places: Vec::new(),
                     attempt: 1,
                     backup: ("s3/v@asleep.1".to_owned(), "hold".to_owned()),

@@ -2,7 +2,7 @@
 
 use cairn_api::ids::GroupId;
 use cairn_api::labels::COPY;
-use cairn_api::reserved::{ASLEEP, is_for_backup};
+use cairn_api::reserved::ASLEEP;
 
 use crate::catalogue::Catalogue;
 use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
@@ -11,7 +11,7 @@ use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
 pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static str> {
     let has_snapshots: bool = catalogue
         .snapshots_of(volume.group)
-        .any(|own| own.phase != SnapshotPhase::Deleting && (own.hidden || !is_for_backup(&own.name)));
+        .any(|own| own.phase != SnapshotPhase::Deleting && (own.hidden || own.is_users()));
     [
         (
             volume.hidden || volume.phase() != VolumePhase::Ready,

@@ -2,6 +2,8 @@
 
 use cairn_api::ids::{GroupId, SnapshotId};
 
+use crate::wire::Rewrite;
+
 /// The stay of a deleted volume or snapshot in the bin, by the meta leader's clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Binned {
@@ -29,6 +31,8 @@ pub struct Protection {
     pub points: Option<bool>,
     /// What is needed to recreate its PVC. The catalogue does not read it.
     pub claim: Option<String>,
+    /// When a copy last replaced its content. It needs version 12 of the rules.
+    pub rewrite: Option<Rewrite>,
 }
 
 /// How a snapshot comes to be.
@@ -36,7 +40,7 @@ pub struct Protection {
 pub enum SnapshotKind {
     /// It is taken.
     Plain,
-    /// The recovery point of this id becomes it.
+    /// The recovery point or the worker's snapshot of this id becomes it.
     Kept(SnapshotId),
     /// It is taken by the entry that begins a revert to this snapshot.
     BeforeRevert(SnapshotId),
@@ -66,6 +70,10 @@ pub enum UndoCommand {
     Cancel(GroupId, SnapshotId),
     /// Records that a snapshot is of a frozen filesystem.
     Frozen(GroupId, SnapshotId),
+    /// Begins or ends a user's hold on a worker's snapshot. It needs version 12 of the rules.
+    SetKept(GroupId, SnapshotId, bool),
+    /// Ends a worker's hold on a snapshot that a user keeps. Unlike a deletion, it can be repeated. It needs version 12 of the rules.
+    Disown(GroupId, SnapshotId),
     /// Asks for a revert.
     Revert {
         /// The volume.
@@ -76,5 +84,7 @@ pub enum UndoCommand {
         name: String,
         /// When it is asked for.
         unix_s: u64,
+        /// See [`crate::SnapshotRecord::reverted_epoch`]. Other values than 0 need version 12 of the rules.
+        reverted_epoch: u64,
     },
 }

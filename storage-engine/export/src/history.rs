@@ -83,7 +83,7 @@ impl History {
 
     /// Whether the volume is the standby of a copy. While a round is applied, its content is a mixture.
     pub fn is_standby(&self) -> bool {
-        cairn_api::client::is_standby(self.end.holder)
+        cairn_api::client::is_worker(self.end.holder)
     }
 
     /// The log had all entries up to `index`.

@@ -8,9 +8,9 @@
 #[cfg(test)]
 mod commands;
 mod coverage;
+mod examples;
 mod finding;
 mod image;
-mod known;
 mod model;
 mod observation;
 mod probes;

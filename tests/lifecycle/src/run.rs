@@ -15,8 +15,8 @@ use cairn_tests::Binaries;
 use clap::Args;
 
 use crate::coverage::Coverage;
+use crate::examples::{self, EXAMPLES};
 use crate::finding::{Finding, Rule};
-use crate::known::{self, KNOWN};
 use crate::sequence;
 use crate::shrink::shrink;
 use crate::step::{Operation, Step};
@@ -46,10 +46,7 @@ pub(crate) struct Options {
     /// Leave out the steps whose outcome depends on timing, such as kills in the middle of a command.
     #[arg(long)]
     steady: bool,
-    /// Fail only for faults that are not on the list of known ones.
-    #[arg(long)]
-    allow_known: bool,
-    /// First check that each known fault is still found by its example.
+    /// First replay the fixed examples.
     #[arg(long)]
     examples: bool,
     /// How many shorter sequences to try for each new kind of finding.
@@ -68,58 +65,40 @@ struct Ended {
     coverage: Coverage,
 }
 
-fn is_new(finding: &Finding) -> bool {
-    known::find(finding.kind(), &finding.states).is_none()
-}
-
 pub(crate) fn run(options: &Options) -> Result<()> {
     let binaries: Binaries = product::build_development()?;
     if options.examples {
         check_examples(&binaries, Duration::from_secs(options.timeout))?;
     }
     let mut coverage: Coverage = Coverage::default();
-    let mut known: BTreeMap<&str, usize> = BTreeMap::new();
     let mut new: BTreeMap<(Rule, Operation), (Finding, Vec<Step>)> = BTreeMap::new();
     for ended in run_seeds(&binaries, options)? {
         coverage.merge(&ended.coverage);
         for finding in ended.findings {
-            match known::find(finding.kind(), &finding.states) {
-                Some(fault) => *known.entry(fault.what).or_default() += 1,
-                None if new
-                    .get(&finding.kind())
-                    .is_some_and(|(own, _)| own.steps <= finding.steps) => {}
-                None => drop(new.insert(finding.kind(), (finding.clone(), ended.steps[..finding.steps].to_vec()))),
+            if new
+                .get(&finding.kind())
+                .is_none_or(|(own, _)| own.steps > finding.steps)
+            {
+                new.insert(finding.kind(), (finding.clone(), ended.steps[..finding.steps].to_vec()));
             }
         }
     }
     println!();
     coverage.print();
-    known
-        .iter()
-        .for_each(|(what, count)| println!("known, {count} times: {what}"));
     for (finding, steps) in new.values() {
         write_script(&binaries, finding.clone(), steps.clone(), options.shrink)?;
     }
     ensure!(new.is_empty(), "new kinds of findings: {}", new.len());
-    ensure!(options.allow_known || known.is_empty(), "known faults were found");
     Ok(())
 }
 
 fn check_examples(binaries: &Binaries, timeout: Duration) -> Result<()> {
-    let mut gone: Vec<&str> = Vec::new();
-    for known in KNOWN {
-        let findings: Vec<Finding> = Trial::replay(binaries, timeout, &known.steps())?.findings;
-        if findings.iter().any(|own| known.matches(own.kind(), &own.states)) {
-            println!("still there: {}", known.what);
-        } else {
-            findings.iter().for_each(|finding| println!("instead: {finding}"));
-            gone.push(known.what);
-        }
+    for (what, example) in EXAMPLES {
+        let findings: Vec<Finding> = Trial::replay(binaries, timeout, &examples::steps(example))?.findings;
+        findings.iter().for_each(|finding| println!("{finding}"));
+        ensure!(findings.is_empty(), "it does not hold that {what}");
+        println!("holds: {what}");
     }
-    ensure!(
-        gone.is_empty(),
-        "not found any more, so delete them from the list: {gone:#?}"
-    );
     Ok(())
 }
 
@@ -148,22 +127,12 @@ fn run_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Ended> 
     trial.is_steady = options.steady;
     sequence::run(&mut trial, seed, options.steps)
         .with_context(|| format!("the files are in {}", trial.world.keep_files()))?;
-    let new: Vec<String> = trial
-        .findings
-        .iter()
-        .filter(|own| is_new(own))
-        .map(|own| format!("\n    {own}"))
-        .collect();
-    let known: usize = trial.findings.len() - new.len();
+    let new: Vec<String> = trial.findings.iter().map(|own| format!("\n    {own}")).collect();
     let files: String = match new.is_empty() {
         true => String::new(),
         false => format!("\n    the files are in {}", trial.world.keep_files()),
     };
-    println!(
-        "seed {seed}: {} steps, {known} known findings{}{files}",
-        trial.steps.len(),
-        new.concat()
-    );
+    println!("seed {seed}: {} steps{}{files}", trial.steps.len(), new.concat());
     Ok(Ended {
         seed,
         steps: trial.steps,
@@ -176,9 +145,7 @@ fn write_script(binaries: &Binaries, mut finding: Finding, steps: Vec<Step>, run
     let (rule, operation): (Rule, Operation) = finding.kind();
     shrink(steps, runs, |fewer| {
         let findings: Vec<Finding> = Trial::replay(binaries, SHRINK_TIMEOUT, fewer)?.findings;
-        let again: Option<Finding> = findings
-            .into_iter()
-            .find(|own| own.kind() == (rule, operation) && is_new(own));
+        let again: Option<Finding> = findings.into_iter().find(|own| own.kind() == (rule, operation));
         Ok(again.map(|again| finding = again).is_some())
     })?;
     let dir: PathBuf = target_dir().join("lifecycle");

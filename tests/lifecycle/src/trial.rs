@@ -11,7 +11,6 @@ use serde_json::json;
 use crate::coverage::Coverage;
 use crate::finding::{Finding, Rule, Violation};
 use crate::image::{Image, SECRET};
-use crate::known;
 use crate::model::{Content, Model, State};
 use crate::observation::Observation;
 use crate::step::{Operation, Site, Step};
@@ -90,15 +89,13 @@ impl Trial {
         self.steps.push(step);
         self.states = self.model()?.states(&step);
         let is_promised: bool = self.is_promised(&step);
-        // A known refusal is not worth waiting for.
-        let insists: bool = is_promised && known::find((Rule::Refused, step.operation), &self.states).is_none();
-        let (outcome, may_be_done): (Outcome, bool) = self.repeat(&step, insists)?;
+        let (outcome, may_be_done): (Outcome, bool) = self.repeat(&step, is_promised)?;
         self.coverage
             .add(step.operation, &self.states, outcome == Outcome::Done);
         let mut before: BTreeSet<Model> = self.models.clone();
         if may_be_done {
             // A promised step may be refused only because it was done.
-            before.retain(|_| !insists || outcome == Outcome::Done);
+            before.retain(|_| !is_promised || outcome == Outcome::Done);
             before.extend(after(&self.models, &step));
         }
         let next: BTreeSet<Model> = match &outcome {

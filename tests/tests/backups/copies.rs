@@ -165,7 +165,7 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         ensure!(read(west.cluster, "wal")? == foreign);
         west.cluster.json(&["volume", "delete", "wal", "--force", "--now"])?;
         west.round()?;
-        refused(east.copy("create s3/other data"), 4, &["another copy"])?;
+        refused(east.copy("create s3/other data"), 4, &["part of a copy"])?;
         refused(west.copy("demote s3/shop"), 4, &["not the primary"])?;
         refused(west.copy("promot s3/shop"), 2, &["promot"])?;
         east.load(300)?.stop();

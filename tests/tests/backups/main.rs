@@ -23,6 +23,7 @@ mod settings;
 mod sharing;
 mod sites;
 mod sleep;
+mod states;
 mod stored;
 mod stores;
 mod tenants;

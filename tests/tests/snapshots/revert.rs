@@ -35,11 +35,16 @@ fn an_encrypted_volume_that_has_grown_is_reverted_once_and_that_is_undone() -> R
         refused(cluster, "volume revert back --to s", "is attached to")?;
         typed(cluster, "volume detach back --force")?;
         typed(cluster, "volume revert back --to s --undo-snapshot u")?;
+        typed(cluster, "volume revert back --to s --undo-snapshot u")?;
         ensure!(writer.write(0, &[9; 4096]).is_err(), "a former writer goes on");
         holds(cluster, "back", 0..4, 1)?;
         holds(cluster, "back", 4..6, 0)?;
         fill(cluster, "back", 0..1, 3)?;
-        typed(cluster, "volume revert back --to s --undo-snapshot u")?;
+        refused(
+            cluster,
+            "volume revert back --to s --undo-snapshot u",
+            "an earlier revert",
+        )?;
         holds(cluster, "back", 0..1, 3)?;
         typed(cluster, "volume revert back --to u")?;
         holds(cluster, "back", 0..3, 1)?;

@@ -34,7 +34,8 @@ const OF_REAL: [&str; 6] = [
 ];
 const OF_MACHINE: [&str; 2] = ["/proc/version", "/var/lib/dpkg/status"];
 /// Files outside a package's folder that its unit tests read.
-const READ_BY_UNIT_TESTS: [(&str, &[&str]); 7] = [
+const READ_BY_UNIT_TESTS: [(&str, &[&str]); 8] = [
+    ("cairn-api", &["docs/reference"]),
     ("cairn-cli", &["tests/tests/backups/format-1.tar.xz"]),
     (
         "cairn-core",

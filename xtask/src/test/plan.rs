@@ -25,7 +25,6 @@ const SEEDS_KEPT: &str =
 const LIFECYCLE_SEEDS: &[&str] = &[
     "lifecycle",
     "--examples",
-    "--allow-known",
     "--steady",
     "--start",
     "3",

@@ -7,7 +7,7 @@ pub struct GetNodeRequest {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
-    /// empty while uninitialised
+    /// Empty while the node is uninitialised.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -18,46 +18,56 @@ pub struct NodeInfo {
     pub state: i32,
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
-    /// host:port
+    /// Control API address, as host:port.
     #[prost(string, tag = "6")]
     pub control_address: ::prost::alloc::string::String,
-    /// host:port, peers
+    /// Replication address, as host:port.
     #[prost(string, tag = "7")]
     pub data_address: ::prost::alloc::string::String,
-    /// host:port, empty if off
+    /// NBD address, as host:port. Empty if disabled.
     #[prost(string, tag = "8")]
     pub nbd_address: ::prost::alloc::string::String,
-    /// path, empty if off
+    /// Path of the NBD Unix socket. Empty if disabled.
     #[prost(string, tag = "9")]
     pub nbd_socket: ::prost::alloc::string::String,
-    /// for NBD over the network: "required", "offered", empty if off
+    /// TLS mode of NBD over the network: "required" or "offered". Empty if disabled.
     #[prost(string, tag = "73")]
     pub nbd_tls: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "10")]
     pub disks: ::prost::alloc::vec::Vec<Disk>,
-    /// node name, empty while none is known
+    /// Node name of the meta leader. Empty if unknown.
     #[prost(string, tag = "11")]
     pub meta_leader: ::prost::alloc::string::String,
     #[prost(bool, tag = "12")]
     pub meta_member: bool,
-    /// another number after each start
+    /// Identifier of the engine process, which changes at every start.
     #[prost(uint64, tag = "70")]
     pub process: u64,
-    /// of the catalogue: what its gateways know of their volumes
+    /// Catalogue revision from which this engine's gateways, which serve client I/O, have their volume settings.
     #[prost(uint64, tag = "20")]
     pub heard_revision: u64,
-    /// who may use the control API over the network: "this machine", "certificates", "everybody"
+    /// Who may use the control API over the network: "this machine", "certificates" or "everybody".
     #[prost(string, tag = "72")]
     pub access: ::prost::alloc::string::String,
-    /// Of the catalogue that it knows: 1 with names of nodes that have dots, and nodes without disks; 2 with volumes whose number of replicas
-    /// changes, and that are deleted while their snapshots stay; 3 with disks that are given up because they are gone; 4 with drains,
-    /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts;
-    /// 10 with limits on rebuilds, and with salvages that clones do not hold up; 11 with atomic updates of a volume's settings.
+    /// Catalogue feature level that the engine supports. Each level adds to the previous one:
+    ///
+    /// * 1: node names with dots, and diskless nodes
+    /// * 2: replica count changes, and deleting a volume while keeping its snapshots
+    /// * 3: declaring disks lost
+    /// * 4: drains, zones, volume policies and log compaction
+    /// * 5: restores
+    /// * 6: stored pools and replica counts, and volume salvage
+    /// * 7: shared attachments and iSCSI
+    /// * 8: the recycle bin, recovery points, reverts and standbys
+    /// * 9: tenants, quotas, usage, tiering and AWS KMS
+    /// * 10: rebuild limits, and salvages that clones do not block
+    /// * 11: atomic updates of volume settings, and requests for another node's devices
     #[prost(uint32, tag = "71")]
     pub rules: u32,
-    /// by its configuration
+    /// Zone from the engine's configuration. Empty if unset.
     #[prost(string, tag = "90")]
     pub zone: ::prost::alloc::string::String,
+    /// Rack from the engine's configuration. Empty if unset.
     #[prost(string, tag = "91")]
     pub rack: ::prost::alloc::string::String,
 }
@@ -72,68 +82,71 @@ pub struct Disk {
     pub path: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub size_bytes: u64,
-    /// data that it can still take
+    /// Space available for more data.
     #[prost(uint64, tag = "5")]
     pub free_bytes: u64,
-    /// "ok", "ok, filling up", "ok, nearly full", "ok, full", "recovering", "unresponsive: <how long>", "failed: <why>"
+    /// Human-readable state, such as "ok", "ok, filling up", "ok, nearly full", "ok, full", "recovering", "unresponsive:
+    /// DURATION" or "failed: REASON". Programs use `reported_condition`.
     #[prost(string, tag = "6")]
     pub state: ::prost::alloc::string::String,
     #[prost(uint32, tag = "7")]
     pub replicas: u32,
-    /// data in use
+    /// Space occupied by live data.
     #[prost(uint64, tag = "8")]
     pub used_bytes: u64,
-    /// data that it takes at most: less than its size
+    /// Usable capacity, which is less than `size_bytes`.
     #[prost(uint64, tag = "9")]
     pub capacity_bytes: u64,
-    /// volumes of this pool are placed on it; empty: on none, it only serves volumes of other disks
+    /// Pool whose volumes are placed on the disk. Empty if the disk takes no replicas and only serves volumes stored on
+    /// other disks.
     #[prost(string, tag = "70")]
     pub pool: ::prost::alloc::string::String,
-    /// that are summed up here; 0 in GetNode and NodeSpec, which tell of each region as of a disk
+    /// Number of regions aggregated in this entry. 0 in GetNode and `NodeSpec`, which list each region as a disk.
     #[prost(uint32, tag = "71")]
     pub regions: u32,
-    /// of those, how many are in `state`
+    /// Number of regions that are in `state`.
     #[prost(uint32, tag = "72")]
     pub regions_in_state: u32,
-    /// if it is filling up: some volumes of the fullest regions
+    /// Some of the volumes in the fullest regions. Empty unless the disk is filling up.
     #[prost(string, repeated, tag = "73")]
     pub crowded_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// the device's size, if it has grown since it was formatted
+    /// Current size of a device that has expanded since formatting; otherwise 0.
     #[prost(uint64, tag = "74")]
     pub grown_to_bytes: u64,
-    /// without a disk_id: the disk that was added at this path
+    /// ID of the disk that was added at this path. Set only if `disk_id` is empty.
     #[prost(string, tag = "75")]
     pub expected_disk_id: ::prost::alloc::string::String,
-    /// What the bin holds here. It counts as free, and not as used.
+    /// Space occupied by the recycle bin, which counts as free rather than used.
     #[prost(uint64, tag = "76")]
     pub bin_bytes: u64,
-    /// absent until the disk has served for a moment
+    /// Absent until shortly after the disk enters service.
     #[prost(message, optional, tag = "77")]
     pub health: ::core::option::Option<DiskHealth>,
-    /// of a file that has served for a moment: the size of its filesystem
+    /// Size of the filesystem that contains a file-backed disk. 0 for a device, and until shortly after the disk enters
+    /// service.
     #[prost(uint64, tag = "78")]
     pub filesystem_bytes: u64,
-    /// it was replaced or removed, and the cluster never uses it again
+    /// The disk was replaced or removed, and the cluster will not use it again.
     #[prost(bool, tag = "79")]
     pub removed: bool,
-    /// `state` for programs; unspecified from earlier releases
+    /// Machine-readable form of `state`. Earlier releases leave this unspecified.
     #[prost(enumeration = "DiskCondition", tag = "80")]
     pub reported_condition: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskHealth {
-    /// with any, the disk is failing: it gets no new replicas, and is evacuated
+    /// Signs of failure. A disk with any symptom gets no new replicas and is evacuated.
     #[prost(enumeration = "DiskSymptom", repeated, tag = "1")]
     pub symptoms: ::prost::alloc::vec::Vec<i32>,
-    /// found corrupt or unreadable in the last week
+    /// Number of blocks found corrupt or unreadable in the last week.
     #[prost(uint64, tag = "2")]
     pub bad_blocks: u64,
-    /// absent if the disk is no NVMe device
+    /// Absent unless the disk is an NVMe device.
     #[prost(message, optional, tag = "3")]
     pub nvme: ::core::option::Option<NvmeHealth>,
 }
-/// From the drive's SMART / Health Information log.
+/// Values from the drive's SMART / Health Information log.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NvmeHealth {
@@ -141,7 +154,7 @@ pub struct NvmeHealth {
     pub critical_warning: u32,
     #[prost(uint32, tag = "2")]
     pub spare_percent: u32,
-    /// may exceed 100
+    /// Share of the rated endurance that has been used. May exceed 100.
     #[prost(uint32, tag = "3")]
     pub wear_percent: u32,
     #[prost(uint64, tag = "4")]
@@ -150,7 +163,8 @@ pub struct NvmeHealth {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDevicesRequest {
-    /// as in AddDiskRequest
+    /// Name of the target node. Empty for this engine's node. Engines with `NodeInfo.rules` below 11 ignore this field and
+    /// use their own devices.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
 }
@@ -159,18 +173,18 @@ pub struct ListDevicesRequest {
 pub struct ListDevicesReply {
     #[prost(message, repeated, tag = "1")]
     pub devices: ::prost::alloc::vec::Vec<Device>,
-    /// how this machine's CSI node plugin attaches volumes: "nbd", "ublk" or "fuse"; empty without one
+    /// How the node's CSI plugin attaches volumes: "nbd", "ublk" or "fuse". Empty if there is no plugin.
     #[prost(string, tag = "2")]
     pub volume_device: ::prost::alloc::string::String,
 }
-/// A block device: a whole disk or a partition.
+/// A block device: an entire disk or a partition.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Device {
-    /// that stays the same: /dev/disk/by-id/..., where there is one
+    /// Device path: a stable one under /dev/disk/by-id if available.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// the kernel's: sdb, nvme0n1p2, loop7
+    /// Kernel name, such as sdb, nvme0n1p2 or loop7.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -181,68 +195,71 @@ pub struct Device {
     pub size_bytes: u64,
     #[prost(bool, tag = "6")]
     pub rotational: bool,
-    /// nothing is on it, and nobody uses it
+    /// The device is empty and not in use.
     #[prost(bool, tag = "7")]
     pub usable: bool,
-    /// why not: "holds an ext4 filesystem", "mounted at /data", "is a disk of this node in pool fast"
+    /// Why the device is unusable, such as "holds an ext4 filesystem" or "mounted at /data". Empty if usable.
     #[prost(string, tag = "8")]
     pub reason: ::prost::alloc::string::String,
-    /// if it is a Cairn disk
+    /// Empty unless the device is a Cairn disk.
     #[prost(string, tag = "9")]
     pub disk_id: ::prost::alloc::string::String,
-    /// its other names below /dev
+    /// The device's other paths under /dev.
     #[prost(string, repeated, tag = "10")]
     pub links: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why a usable device may be somebody's all the same, who has not written to it yet: then only a person who names it may take it. Empty if
-    /// nothing speaks for that; absent from engines that cannot tell.
+    /// Why a usable device may have an owner who has not written to it yet. Such a device is added only if a user names it
+    /// explicitly. Empty if there is no sign of an owner; absent if the engine cannot tell.
     #[prost(string, optional, tag = "11")]
     pub doubt: ::core::option::Option<::prost::alloc::string::String>,
-    /// it was removed or replaced as a disk of this cluster, and is unusable until it is formatted
+    /// The device was removed or replaced as a disk of this cluster, and is unusable until reformatted.
     #[prost(bool, tag = "12")]
     pub removed: bool,
-    /// of a partition: another one of its disk that is mounted, or held by another device
+    /// A sibling partition that is mounted or in use by another device. Empty if there is none, or the device is not a
+    /// partition.
     #[prost(string, tag = "13")]
     pub system_partition: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddDiskRequest {
-    /// any of the device's names
+    /// Any absolute path of the device or file, or of the directory if `directory` is set.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// "default" if empty
+    /// Empty means "default".
     #[prost(string, tag = "2")]
     pub pool: ::prost::alloc::string::String,
-    /// Nobody has named the device: it is refused if there is a doubt about it.
+    /// The device was selected automatically, not named by a user, and is rejected if `Device.doubt` is not empty.
     #[prost(bool, tag = "3")]
     pub unnamed: bool,
-    /// of an empty device, up to 8; 0 for as many as suit it
+    /// Number of regions to create on an empty device, at most 8. 0 chooses automatically.
     #[prost(uint32, tag = "4")]
     pub regions: u32,
-    /// it is a disk of this engine already, and is to be in `pool` from now on
+    /// Moves an existing disk of the node to `pool`.
     #[prost(bool, tag = "5")]
     pub change_pool: bool,
-    /// `path` is a directory, and the disk is the file `cairn.disk` in it. That is created or enlarged as needed. Earlier releases refuse it.
+    /// If present, the disk is the file `cairn.disk` in the directory `path`. The file is created or expanded as needed.
+    /// Earlier releases reject such a request.
     #[prost(message, optional, tag = "6")]
     pub directory: ::core::option::Option<DirectoryDisk>,
-    /// The name of the node that has it; empty for the engine that is asked. Engines before version 11 of the rules ignore it, and would
-    /// use a device of their own.
+    /// Name of the target node. Empty for this engine's node. Engines with `NodeInfo.rules` below 11 ignore this field and
+    /// use their own devices.
     #[prost(string, tag = "7")]
     pub node: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DirectoryDisk {
+    /// Size of the file. Required. An existing file cannot shrink.
     #[prost(message, optional, tag = "1")]
     pub size: ::core::option::Option<SpaceAmount>,
-    /// that must be free in the filesystem afterwards; 20 % if absent
+    /// Space that must remain free in the filesystem. Absent means 20%.
     #[prost(message, optional, tag = "2")]
     pub reserve: ::core::option::Option<SpaceAmount>,
-    /// otherwise a missing one is refused, since its filesystem may not be mounted
+    /// Creates a missing directory. If false, a missing directory is an error, because its filesystem may be unmounted.
     #[prost(bool, tag = "3")]
     pub create_directory: bool,
 }
-/// A part of a filesystem.
+/// An amount of space in a filesystem.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpaceAmount {
@@ -256,19 +273,19 @@ pub mod space_amount {
     pub enum Amount {
         #[prost(uint64, tag = "1")]
         Bytes(u64),
-        /// of its size
+        /// Percentage of the filesystem's size.
         #[prost(uint32, tag = "2")]
         Percent(u32),
     }
 }
-/// About which volumes a pool is asked.
+/// Describes the volume for which `Pool.largest_volume_bytes` is calculated.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPoolsRequest {
-    /// that they have: 3 if 0
+    /// Replica count. 0 means 3.
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
-    /// with a replica on this node; anywhere if empty
+    /// Name of a node that must have a replica. Empty for no constraint.
     #[prost(string, tag = "72")]
     pub near: ::prost::alloc::string::String,
 }
@@ -285,31 +302,31 @@ pub struct Pool {
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub disks: u32,
-    /// that have a healthy disk in it
+    /// Number of nodes with a healthy disk in the pool.
     #[prost(uint32, tag = "3")]
     pub nodes: u32,
-    /// of all its disks: each replica counts
+    /// Total capacity of the pool's disks. Every replica counts against this capacity.
     #[prost(uint64, tag = "4")]
     pub capacity_bytes: u64,
     #[prost(uint64, tag = "5")]
     pub used_bytes: u64,
-    /// that fits now with as many replicas as were asked for; 0 if there are too few nodes
+    /// Size of the largest volume that currently fits with the requested replica count. 0 if there are too few nodes.
     #[prost(uint64, tag = "6")]
     pub largest_volume_bytes: u64,
-    /// the sizes of all replicas: volumes take room only as they are written
+    /// Total provisioned size of all replicas. Volumes are thin-provisioned, and use space only as they are written.
     #[prost(uint64, tag = "7")]
     pub promised_bytes: u64,
-    /// of its nodes, those where something can still be written
+    /// Number of the pool's nodes that have free space.
     #[prost(uint32, tag = "8")]
     pub nodes_with_room: u32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateJoinTokenRequest {
-    /// ROLE/NAME, such as engine/node-b
+    /// Identity to certify, as ROLE/NAME, such as engine/node-b.
     #[prost(string, tag = "1")]
     pub who: ::prost::alloc::string::String,
-    /// 0 for an hour
+    /// Lifetime of the token, at most 604,800 (7 days). 0 means one hour.
     #[prost(uint32, tag = "2")]
     pub valid_s: u32,
 }
@@ -318,7 +335,7 @@ pub struct CreateJoinTokenRequest {
 pub struct JoinToken {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// CLUSTER/ROLE/NAME
+    /// Full identity, as CLUSTER/ROLE/NAME.
     #[prost(string, tag = "2")]
     pub identity: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
@@ -331,11 +348,11 @@ pub struct ScrubDiskRequest {
     pub disk_id: ::prost::alloc::string::String,
     #[prost(enumeration = "ScrubAction", tag = "2")]
     pub action: i32,
-    /// of this pass; 0 for the pace that is set
+    /// Read rate for this pass. 0 means the configured rate.
     #[prost(uint64, tag = "3")]
     pub bytes_per_s: u64,
 }
-/// What a pass has read, and what was noticed on the disk meanwhile.
+/// The number of blocks that a scrub pass read, and the corruption detected on the disk during the pass.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScrubPass {
@@ -359,23 +376,25 @@ pub struct Scrub {
     pub node: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
-    /// the pace now, or of the next pass; 0 if none begins by itself
+    /// Read rate of the running pass, or else of the next one. 0 if no pass will start automatically.
     #[prost(uint64, tag = "4")]
     pub bytes_per_s: u64,
-    /// absent while none goes on
+    /// Absent if no pass is running.
     #[prost(message, optional, tag = "5")]
     pub running: ::core::option::Option<ScrubPass>,
-    /// about what the running one will have read
+    /// Estimated total number of blocks in the running pass.
     #[prost(uint64, tag = "6")]
     pub blocks_expected: u64,
-    /// the last whole one since the engine started
+    /// Last pass completed since the engine started. Absent if there is none.
     #[prost(message, optional, tag = "7")]
     pub last: ::core::option::Option<ScrubPass>,
+    /// Seconds since `last` ended. Meaningful only if `last` is present.
     #[prost(uint64, tag = "8")]
     pub last_ended_s_ago: u64,
+    /// Time until the next periodic pass. Absent if none is scheduled.
     #[prost(uint64, optional, tag = "9")]
     pub next_in_s: ::core::option::Option<u64>,
-    /// whose replicas on this disk have lost blocks now
+    /// Volumes whose replicas on this disk currently have lost blocks.
     #[prost(string, repeated, tag = "10")]
     pub lost_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -396,11 +415,13 @@ pub struct NodeSpec {
     pub disks: ::prost::alloc::vec::Vec<Disk>,
     #[prost(bool, tag = "7")]
     pub meta_member: bool,
-    /// these three as in NodeInfo
+    /// Zone from the engine's configuration. Empty if unset.
     #[prost(string, tag = "90")]
     pub zone: ::prost::alloc::string::String,
+    /// Rack from the engine's configuration. Empty if unset.
     #[prost(string, tag = "91")]
     pub rack: ::prost::alloc::string::String,
+    /// Feature level; see `NodeInfo.rules`.
     #[prost(uint32, tag = "92")]
     pub rules: u32,
 }
@@ -411,7 +432,7 @@ pub struct InitClusterRequest {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub cluster_name: ::prost::alloc::string::String,
-    /// all of them, the same in every engine's request
+    /// All initial nodes. Every engine must receive the same list.
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<NodeSpec>,
 }
@@ -423,10 +444,10 @@ pub struct InitClusterReply {}
 pub struct JoinClusterRequest {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// control addresses of its engines, to ask for the catalogue
+    /// Control addresses of the cluster's engines, from which to fetch the catalogue.
     #[prost(string, repeated, tag = "2")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// in which a reinstalled node may find its disks, besides its devices
+    /// Directories that a reinstalled node searches for its disks, in addition to its devices.
     #[prost(string, repeated, tag = "3")]
     pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -436,10 +457,10 @@ pub struct JoinClusterReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterRequest {
-    /// without volumes, of which there may be many
+    /// Omits volumes, and answers from this engine's copy of the catalogue, which may be stale.
     #[prost(bool, tag = "1")]
     pub nodes_only: bool,
-    /// the same, but from the meta leader's catalogue. Earlier releases ignore it
+    /// Omits volumes, but still asks the meta leader for the catalogue. Earlier releases ignore this field.
     #[prost(bool, tag = "2")]
     pub without_volumes: bool,
 }
@@ -450,13 +471,13 @@ pub struct NodeStatus {
     pub spec: ::core::option::Option<NodeSpec>,
     #[prost(bool, tag = "2")]
     pub reachable: bool,
-    /// why not, empty if reachable
+    /// Why the node is unreachable. Empty if reachable.
     #[prost(string, tag = "3")]
     pub problem: ::prost::alloc::string::String,
-    /// as the node itself says, if reachable
+    /// The node's own report. Absent if unreachable.
     #[prost(message, optional, tag = "4")]
     pub info: ::core::option::Option<NodeInfo>,
-    /// its disks are given up, and what they had is made anew on other nodes
+    /// The node's disks were declared lost, so their replicas are rebuilt on other nodes.
     #[prost(bool, tag = "80")]
     pub gone: bool,
 }
@@ -467,26 +488,26 @@ pub struct ClusterStatus {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub cluster_name: ::prost::alloc::string::String,
-    /// node name
+    /// Node name of the meta leader. Empty if unknown.
     #[prost(string, tag = "3")]
     pub meta_leader: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
     pub nodes: ::prost::alloc::vec::Vec<NodeStatus>,
     #[prost(message, repeated, tag = "5")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
-    /// every disk that is or was replaced, without items
+    /// All current and past disk replacements, without their `items`.
     #[prost(message, repeated, tag = "6")]
     pub replacements: ::prost::alloc::vec::Vec<Replacement>,
     #[prost(message, repeated, tag = "7")]
     pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
-    /// that are being emptied for their removal
+    /// Disks being evacuated for removal.
     #[prost(string, repeated, tag = "8")]
     pub leaving_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// deleted volumes that stay in the bin, or for snapshots or clones, and have lost blocks
+    /// Deleted volumes that have lost blocks and are retained in the recycle bin, or for snapshots or clones.
     #[prost(string, repeated, tag = "9")]
     pub deleted_with_losses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A node that has left the cluster, or whose disks are all given up.
+/// A node that has left the cluster, or whose disks were all declared lost.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FormerNode {
@@ -494,16 +515,17 @@ pub struct FormerNode {
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// "lost" until somebody removes it, "removed", or "retired": then only JoinCluster brings it back
+    /// One of "lost" (until the node is removed), "removed" or "retired". A retired node can return only through
+    /// JoinCluster.
     #[prost(string, tag = "3")]
     pub fate: ::prost::alloc::string::String,
-    /// the paths of those that it had, by id
+    /// Paths of the node's former disks, by disk ID.
     #[prost(map = "string, string", tag = "4")]
     pub disks: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// the holders of the drains that retired it
+    /// Holders of the drain requests that retired the node.
     #[prost(string, repeated, tag = "5")]
     pub retired_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -513,10 +535,10 @@ pub struct GetCatalogueRequest {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchCatalogueRequest {
-    /// that the caller has; 0 for none
+    /// Catalogue revision that the caller has. 0 for none.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// if set, the answer waits up to a second for a change that concerns this node
+    /// If set, the call waits up to a second for a change that affects this node.
     #[prost(string, tag = "2")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -531,26 +553,28 @@ pub struct CataloguePiece {
     pub is_delta: bool,
     #[prost(bool, tag = "3")]
     pub is_last: bool,
-    /// the address to ask next time, unless the meta leader itself answers
+    /// Address to use for the next call. Empty if the meta leader itself answered.
     #[prost(string, tag = "4")]
     pub leader: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchVolumesRequest {
-    /// with serial, from the first page of the last complete answer; 0 for all volumes
+    /// The `epoch` from the first page of the last complete reply. 0 requests all volumes.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
+    /// The `serial` from the first page of the last complete reply.
     #[prost(uint64, tag = "2")]
     pub serial: u64,
-    /// for further pages
+    /// The previous page's `next_volume_id`. 0 for the first page.
     #[prost(uint64, tag = "3")]
     pub first_volume_id: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchVolumesReply {
-    /// if it is not that of the request, the pages have all volumes. If it changes between pages, start again
+    /// An epoch other than the request's means that the pages list all volumes. Restart the listing if the epoch changes
+    /// between pages.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     #[prost(uint64, tag = "2")]
@@ -559,7 +583,7 @@ pub struct WatchVolumesReply {
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
     #[prost(uint64, repeated, tag = "4")]
     pub removed_volume_ids: ::prost::alloc::vec::Vec<u64>,
-    /// 0 on the last page
+    /// The `first_volume_id` for the next page. 0 on the last page.
     #[prost(uint64, tag = "5")]
     pub next_volume_id: u64,
 }
@@ -570,14 +594,14 @@ pub struct Catalogue {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub cluster_name: ::prost::alloc::string::String,
-    /// the meta group's applied index
+    /// The meta group's applied log index.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
     #[prost(message, repeated, tag = "4")]
     pub nodes: ::prost::alloc::vec::Vec<NodeSpec>,
     #[prost(message, repeated, tag = "5")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
-    /// for engines, instead of nodes and volumes: the whole catalogue in the meta group's own form
+    /// The entire catalogue in the meta group's encoding. Sent to engines instead of `nodes` and `volumes`.
     #[prost(bytes = "vec", tag = "6")]
     pub record: ::prost::alloc::vec::Vec<u8>,
 }
@@ -586,157 +610,169 @@ pub struct Catalogue {
 pub struct CreateVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// a multiple of 4096
+    /// A multiple of 4096. A clone may use 0 for the size of its source.
     #[prost(uint64, tag = "2")]
     pub size_bytes: u64,
-    /// 1, 3 or 5
+    /// Replica count: 1, 3 or 5. A clone must use its source's count, or 0 to inherit that count.
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
-    /// with source_backup: the data that it holds. Refused unless every replica has room for that
+    /// Amount of data in `source_backup`. The request fails unless every replica has this much free space.
     #[prost(uint64, tag = "4")]
     pub restore_bytes: u64,
+    /// Absent for no limits other than the tenant's defaults.
     #[prost(message, optional, tag = "20")]
     pub limits: ::core::option::Option<VolumeLimits>,
     #[prost(bool, tag = "30")]
     pub encrypted: bool,
-    /// the master key that wraps its data key; the engine's usual one if empty
+    /// Master key that wraps an encrypted volume's data key. Empty means the engine's default, or the source's master key
+    /// for a clone.
     #[prost(string, tag = "31")]
     pub key_name: ::prost::alloc::string::String,
-    /// To make a clone of this volume. Then size_bytes and replicas may be 0, for those of the source; and it is encrypted if that
-    /// is, with the same data key, under the master key of the source unless key_name says another.
+    /// Volume to clone. Empty if the new volume is not a clone. A clone of an encrypted volume is encrypted with the same
+    /// data key.
     #[prost(string, tag = "40")]
     pub source_volume: ::prost::alloc::string::String,
-    /// of that volume's snapshot; empty for the volume as it is now
+    /// Snapshot of `source_volume` to clone; empty for the current content. A restore puts the backup's name here.
     #[prost(string, tag = "41")]
     pub source_snapshot: ::prost::alloc::string::String,
-    /// To restore a backup: what workers find it by, at most 1024 bytes. Its name is in source_snapshot, without a source_volume, which engines that
-    /// do not know this field refuse. The volume can be used at once; reads wait for what RestoreVolume has not brought yet.
+    /// Locator by which workers find the backup to restore: at most 1024 visible ASCII characters. Empty for no restore.
+    /// Requires the backup's name in `source_snapshot` and an empty `source_volume`, a combination that engines without
+    /// this field reject. The volume is usable immediately; reads wait for data that RestoreVolume has not yet supplied.
     #[prost(string, tag = "42")]
     pub source_backup: ::prost::alloc::string::String,
-    /// "default" if empty, or that of the source
+    /// Empty means "default", or the source's pool for a clone.
     #[prost(string, tag = "70")]
     pub pool: ::prost::alloc::string::String,
-    /// Names of nodes, best first: one replica goes on the first of them that has room for the whole volume. A clone is where its source is.
+    /// Node names in order of preference. One replica is placed on the first node with free space for the entire volume.
+    /// Ignored for a clone, which is placed with its source.
     #[prost(string, repeated, tag = "72")]
     pub near: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// refused if no replica can be on any of them
+    /// Fails the request if no node in `near` can take a replica.
     #[prost(bool, tag = "73")]
     pub near_only: bool,
-    /// refused if the volume would stop without one zone; without one rack, where there is one zone
+    /// Fails the request unless the volume would survive the loss of any one zone, or of any one rack if there is a single
+    /// zone.
     #[prost(bool, tag = "90")]
     pub strict_spread: bool,
-    /// a clone without any has those of its source
+    /// Tenant and policies. Absent for none, or for a clone to inherit those of its source.
     #[prost(message, optional, tag = "91")]
     pub terms: ::core::option::Option<VolumeTerms>,
-    /// Takes the place of the fields above that state a setting, and a clone inherits every setting that it does not name. Earlier
-    /// releases ignore it: see Volume.settings_applied.
+    /// If present, supersedes the other fields that specify a setting, and a clone inherits every setting not named here.
+    /// Earlier releases ignore this field; check `Volume.settings_applied`.
     #[prost(message, optional, tag = "92")]
     pub settings: ::core::option::Option<VolumeSettings>,
 }
-/// Values by the names in the manual's reference of volume settings. A label is "label:KEY".
+/// Setting values, keyed by the names in the manual's volume settings reference. A label's key is "label:KEY".
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeSettings {
+    /// Explicitly requested settings, which take precedence over `inherited`.
     #[prost(map = "string, string", tag = "1")]
     pub named: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The pool, zones, spread and policies for cold data of a volume in another place. Each is taken if this cluster allows it.
+    /// Pool, zones, spread and tiering policies carried over from a volume elsewhere. Each is applied only if this cluster
+    /// can satisfy it.
     #[prost(map = "string, string", tag = "2")]
     pub inherited: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
 }
-/// What a clone was made of.
+/// The source of a clone or a restored volume.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeOrigin {
-    /// "VOLUME" or "VOLUME@SNAPSHOT", as it was called then
+    /// Name of the source at the time of cloning, as "VOLUME" or "VOLUME@SNAPSHOT", or the name of the backup.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// everything is its own: it needs its source no more
+    /// The volume is flattened or fully restored. See also `still_needed`.
     #[prost(bool, tag = "2")]
     pub whole: bool,
-    /// so much of it was the source's
+    /// Size of the part of the volume that comes from the source.
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// of that, what is its own by now, by its leader's word; 0 while none answers
+    /// How much of `size_bytes` no longer depends on the source, according to the volume's leader. Equals `size_bytes` if
+    /// `whole` is set; otherwise 0 if no leader responds.
     #[prost(uint64, tag = "4")]
     pub filled_bytes: u64,
-    /// source_backup, if it is restored; then the name is that of the backup
+    /// The `source_backup` of a restored volume. Empty for a clone.
     #[prost(string, tag = "5")]
     pub backup: ::prost::alloc::string::String,
-    /// a salvage of the source has lost the snapshot that this clone still needs
+    /// A salvage of the source lost the snapshot that this clone still needs.
     #[prost(bool, tag = "6")]
     pub lost: bool,
-    /// some replica still reads from it, even if `whole`: a salvage from that one needs it again
+    /// Some replica still reads from the source, even if `whole` is set. A salvage from that replica would need the source
+    /// again.
     #[prost(bool, tag = "7")]
     pub still_needed: bool,
 }
-/// One step of a restore. Blocks have 4 KiB, chunks 64 blocks. What is set is done in this order.
+/// One step of a restore. A block is 4 KiB, and a chunk is 64 blocks. Fields are processed in the order listed.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRequest {
-    /// the first request has only this, exclusive and generation
+    /// Volume to restore. The first request carries only `volume_id`, `exclusive` and `generation`.
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// ALREADY_EXISTS while another call with this is open
+    /// Fails the call with ALREADY_EXISTS if another exclusive stream is open for the volume.
     #[prost(bool, tag = "2")]
     pub exclusive: bool,
-    /// in order; written where the volume has nothing of its own yet
+    /// Data in ascending order, without overlaps. Written only where the volume has no data of its own yet.
     #[prost(message, repeated, tag = "3")]
     pub pieces: ::prost::alloc::vec::Vec<RestoredPiece>,
-    /// reads that need them fail
+    /// Chunks that the backup cannot supply. Reads that need these chunks fail.
     #[prost(uint64, repeated, tag = "4")]
     pub lost_chunks: ::prost::alloc::vec::Vec<u64>,
-    /// all data below this block was brought; at the volume's end it is whole
+    /// Declares that all data below this block number has been supplied. The restore is complete when this reaches the
+    /// volume's end. 0 declares nothing.
     #[prost(uint64, tag = "5")]
     pub complete_blocks: u64,
-    /// for chunks that clients need, a second at most
+    /// Waits up to a second for chunks that clients need, and returns them in `wanted_chunks`.
     #[prost(bool, tag = "6")]
     pub wait: bool,
-    /// Volume.generation when the worker's progress began. ABORTED if the volume is in another one: a salvage may have lost what was brought.
-    /// Required once the volume was salvaged.
+    /// The `Volume.generation` in which the worker's progress began. A mismatch fails with ABORTED, because a salvage may
+    /// have lost restored data. Omitting this field for a salvaged volume fails with FAILED_PRECONDITION.
     #[prost(uint32, optional, tag = "7")]
     pub generation: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredPiece {
+    /// Number of the first block.
     #[prost(uint64, tag = "1")]
     pub block: u64,
-    /// at most 256
+    /// Number of blocks, at most 256.
     #[prost(uint32, tag = "2")]
     pub blocks: u32,
-    /// empty for zeros
+    /// Exactly `blocks` times 4096 bytes, or empty for zeros.
     #[prost(bytes = "vec", tag = "3")]
     pub data: ::prost::alloc::vec::Vec<u8>,
 }
+/// The chunks that clients are waiting for. Empty unless the request set `wait`.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreReply {
     #[prost(uint64, repeated, tag = "1")]
     pub wanted_chunks: ::prost::alloc::vec::Vec<u64>,
 }
-/// How a volume is encrypted. The key itself, wrapped or not, is never told.
+/// A volume's encryption parameters. These never include the data key, wrapped or not.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeEncryption {
-    /// "aes-256-xts"
+    /// Always "aes-256-xts".
     #[prost(string, tag = "1")]
     pub cipher: ::prost::alloc::string::String,
-    /// "file", "vault" or "kms": what wrapped the data key
+    /// Key service that wrapped the data key: "file", "vault" or "kms".
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// the master key
+    /// Name of the master key.
     #[prost(string, tag = "3")]
     pub key_name: ::prost::alloc::string::String,
-    /// and its version
+    /// Version of the master key.
     #[prost(uint32, tag = "4")]
     pub key_version: u32,
-    /// the volume is being deleted, and its wrapped key is gone
+    /// The volume is being deleted, and its wrapped key has been erased.
     #[prost(bool, tag = "5")]
     pub erased: bool,
 }
@@ -751,118 +787,126 @@ pub struct Replica {
     pub disk_id: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub created: bool,
-    /// live, from the engine; absent if it does not answer
+    /// Live status. Absent if the replica's engine does not respond.
     #[prost(message, optional, tag = "5")]
     pub status: ::core::option::Option<ReplicaStatus>,
-    /// the node's name
+    /// Node name.
     #[prost(string, tag = "72")]
     pub node: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaStatus {
-    /// "leader", "follower", "candidate"; "learner" while it catches up, "joining" before it is known as a member, "removed"
-    /// once it is none any more; "damaged" if it is gone from its disk
+    /// One of "leader", "follower", "candidate", "learner" (catching up), "joining" (not yet known as a member), "removed"
+    /// (no longer a member) or "damaged" (missing from its disk).
     #[prost(string, tag = "1")]
     pub role: ::prost::alloc::string::String,
+    /// Raft term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
+    /// Index of the last committed log entry.
     #[prost(uint64, tag = "3")]
     pub committed: u64,
+    /// Index of the last applied log entry.
     #[prost(uint64, tag = "4")]
     pub applied: u64,
+    /// Index of the last log entry.
     #[prost(uint64, tag = "5")]
     pub last: u64,
+    /// Attachment epoch. Writers from earlier epochs are fenced.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
-    /// node id that holds the attachment, empty for nobody
+    /// ID of the node or client that has the volume attached. Empty if detached.
     #[prost(string, tag = "7")]
     pub holder: ::prost::alloc::string::String,
-    /// of a client that has named itself, if it did so at this engine
+    /// Name of the attached client. Empty unless the client gave its name to the replica's engine.
     #[prost(string, tag = "73")]
     pub holder_name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "8")]
     pub allocated_bytes: u64,
-    /// 0 while none is known
+    /// 0 if no leader is known.
     #[prost(uint64, tag = "9")]
     pub leader_replica_id: u64,
-    /// of a clone that is not whole, as far as its log is applied here
+    /// The replica belongs to a clone that is not yet flattened, as of the last applied entry.
     #[prost(bool, tag = "44")]
     pub has_base: bool,
-    /// up to where it does not need its base
+    /// Offset below which the replica no longer depends on the clone's source.
     #[prost(uint64, tag = "45")]
     pub filled_bytes: u64,
-    /// the volume, as far as its log is applied here
+    /// Volume size as of the last applied entry.
     #[prost(uint64, tag = "20")]
     pub size_bytes: u64,
-    /// the last change of members that it would still know after a restart; 0 for none
+    /// Revision of the last membership change that is durable on this replica. 0 for none.
     #[prost(uint64, tag = "10")]
     pub members_revision: u64,
-    /// of allocated_bytes, what a snapshot shows, too
+    /// The part of `allocated_bytes` that is shared with a snapshot.
     #[prost(uint64, tag = "40")]
     pub shared_bytes: u64,
-    /// what the volume has replaced and snapshots keep
+    /// Data that the volume has overwritten and snapshots retain.
     #[prost(uint64, tag = "41")]
     pub snapshot_bytes: u64,
-    /// how many there are
+    /// Number of snapshots.
     #[prost(uint64, tag = "42")]
     pub snapshots: u64,
-    /// of each, if it was asked for
+    /// Space used by each snapshot. Empty unless requested.
     #[prost(message, repeated, tag = "43")]
     pub snapshot_space: ::prost::alloc::vec::Vec<SnapshotSpace>,
-    /// while it receives the leader's state, being too far behind its log
+    /// Present while the replica receives a state transfer, because it is too far behind the leader's log.
     #[prost(message, optional, tag = "60")]
     pub catch_up: ::core::option::Option<CatchUp>,
-    /// what it needs to keep up and its disk has had no room for; 0 if it has
+    /// Space that the replica needs to keep up and its disk could not provide. 0 if there is enough.
     #[prost(uint64, tag = "61")]
     pub lacking_bytes: u64,
-    /// on the leader: voters that answer and have stayed behind for long
+    /// Voters that respond but have lagged for a long time. Set only on the leader.
     #[prost(uint64, repeated, tag = "62")]
     pub behind_replica_ids: ::prost::alloc::vec::Vec<u64>,
-    /// on the leader: members that are silent or behind now
+    /// Members that are currently unreachable or lagging. Set only on the leader.
     #[prost(uint64, repeated, tag = "90")]
     pub lagging_replica_ids: ::prost::alloc::vec::Vec<u64>,
-    /// no volume of its disk was read or written in the last second; reads of snapshots do not count
+    /// No volume on the replica's disk was read or written in the last second. Snapshot reads do not count.
     #[prost(bool, tag = "91")]
     pub disk_idle: bool,
-    /// its disk hangs
+    /// I/O to the replica's disk hangs.
     #[prost(bool, tag = "120")]
     pub disk_unresponsive: bool,
-    /// The id of the latest recovery point that precedes a pod; 0 for none.
+    /// ID of the latest recovery point taken before a pod started. 0 for none.
     #[prost(uint64, tag = "121")]
     pub latest_start_point: u64,
-    /// On the leader, the offset that a revert has reached, and why it cannot continue.
+    /// Offset that a running revert has reached; 0 if there is none. Set only on the leader.
     #[prost(uint64, tag = "122")]
     pub reverted_bytes: u64,
+    /// Why a revert is blocked; otherwise empty. Set only on the leader.
     #[prost(string, tag = "123")]
     pub revert_obstacle: ::prost::alloc::string::String,
-    /// on the leader: members that catch up
+    /// Members that are catching up. Set only on the leader.
     #[prost(message, repeated, tag = "124")]
     pub backlogs: ::prost::alloc::vec::Vec<Backlog>,
-    /// on the leader: it delays writes so that a rebuild converges
+    /// Writes are being throttled so that a rebuild converges. Set only on the leader.
     #[prost(bool, tag = "125")]
     pub slowing_writes: bool,
-    /// absent if it has none
+    /// Absent if no blocks are lost.
     #[prost(message, optional, tag = "126")]
     pub lost: ::core::option::Option<LostBlocks>,
 }
-/// Blocks that are corrupt, and that no replica could supply. Reads of them fail until they are repaired, overwritten or trimmed.
+/// Corrupt blocks that no replica could supply. Reads of these blocks fail until they are repaired, overwritten or
+/// trimmed.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LostBlocks {
-    /// by offset. They overlap where several versions of a block are lost
+    /// Lost ranges in offset order. Ranges overlap where several versions of a block are lost. Empty in the replica
+    /// statuses of a `Volume`; use `Volume.lost`.
     #[prost(message, repeated, tag = "1")]
     pub ranges: ::prost::alloc::vec::Vec<LostRange>,
-    /// in the volume and its snapshots together, also of ranges that are left out of a list of volumes
+    /// Total lost in the volume and its snapshots, including ranges omitted from a volume listing.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// of those, in the volume's present content
+    /// The part of `bytes` that is in the volume's current content.
     #[prost(uint64, tag = "3")]
     pub volume_bytes: u64,
-    /// more are lost than `bytes`: the disk cannot list all of them
+    /// More than `bytes` is lost, because the disk cannot list every lost block.
     #[prost(bool, tag = "4")]
     pub truncated: bool,
-    /// in Volume: the names of the snapshots that have any of the ranges, by Snapshot.index
+    /// Names of the affected snapshots, by `Snapshot.index`. Set only in `Volume.lost` and by GetLostBlocks.
     #[prost(map = "uint64, string", tag = "5")]
     pub snapshots: ::std::collections::HashMap<u64, ::prost::alloc::string::String>,
 }
@@ -873,9 +917,11 @@ pub struct LostRange {
     pub offset_bytes: u64,
     #[prost(uint64, tag = "2")]
     pub length_bytes: u64,
+    /// The range is lost in the volume's current content.
     #[prost(bool, tag = "3")]
     pub in_volume: bool,
-    /// The snapshots and recovery points from the first index to the second have it. Both are 0 if none has.
+    /// The range is lost in the snapshots and recovery points with indexes from `oldest_index` to `newest_index`. Both are
+    /// 0 if none is affected.
     #[prost(uint64, tag = "4")]
     pub oldest_index: u64,
     #[prost(uint64, tag = "5")]
@@ -886,17 +932,17 @@ pub struct LostRange {
 pub struct RepairVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// as clients would read them; at most 256 blocks together
+    /// Data as clients would read it, at most 256 blocks in total.
     #[prost(message, repeated, tag = "2")]
     pub pieces: ::prost::alloc::vec::Vec<RestoredPiece>,
-    /// between engines: only for this replica
+    /// Internal: restricts the repair to one replica. Clients send 0.
     #[prost(uint64, tag = "3")]
     pub replica_id: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairVolumeReply {
-    /// on the leader. They leave Volume.lost when they are durable
+    /// Number of blocks repaired on the leader. The blocks leave `Volume.lost` once the repair is durable.
     #[prost(uint64, tag = "1")]
     pub repaired_blocks: u64,
 }
@@ -905,14 +951,14 @@ pub struct RepairVolumeReply {
 pub struct GetLostBlocksRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// adds the ranges of the volumes that a clone still reads from; they are not counted in the bytes
+    /// Also returns the ranges of the volumes that a clone still reads from. The byte totals exclude these ranges.
     #[prost(bool, tag = "2")]
     pub with_sources: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetLostBlocksReply {
-    /// absent if it has none
+    /// Absent if no blocks are lost.
     #[prost(message, optional, tag = "1")]
     pub lost: ::core::option::Option<LostBlocks>,
 }
@@ -921,14 +967,16 @@ pub struct GetLostBlocksReply {
 pub struct MarkLostRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Expected volume ID. A mismatch fails with NOT_FOUND.
     #[prost(uint64, tag = "2")]
     pub volume_id: u64,
+    /// Number of the first block.
     #[prost(uint64, tag = "3")]
     pub block: u64,
-    /// at most 256
+    /// Number of blocks, 1 to 256.
     #[prost(uint64, tag = "4")]
     pub blocks: u64,
-    /// The generation under which the standby's worker holds the volume. Without it, only blocks that a restore has yet to write are marked.
+    /// Attachment generation of the standby's worker. If absent, only blocks that a restore has yet to write are marked.
     #[prost(uint64, optional, tag = "5")]
     pub standby_token: ::core::option::Option<u64>,
 }
@@ -940,17 +988,17 @@ pub struct MarkLostReply {}
 pub struct OfferDonorRequest {
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// of the former replica
+    /// Disk that stores the former replica.
     #[prost(string, tag = "2")]
     pub disk_id: ::prost::alloc::string::String,
-    /// it is due to be dropped, so the leader is to read all of its own replica
+    /// Asks the leader to read its entire replica, because the donor is due for removal.
     #[prost(bool, tag = "3")]
     pub verify: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OfferDonorReply {
-    /// the leader has, and has asked this donor for every block that is still lost
+    /// The leader has read its entire replica, and has asked this donor for every block that is still lost.
     #[prost(bool, tag = "1")]
     pub verified: bool,
 }
@@ -959,14 +1007,14 @@ pub struct OfferDonorReply {
 pub struct Backlog {
     #[prost(uint64, tag = "1")]
     pub replica_id: u64,
-    /// that it is sent
+    /// Rate at which data is sent to the replica.
     #[prost(uint64, tag = "2")]
     pub bytes_per_s: u64,
-    /// of the log that it lacks; during a state transfer, what follows the state
+    /// Amount of log that the replica lacks. Counts only the log after the state while a state transfer runs.
     #[prost(uint64, tag = "3")]
     pub log_bytes: u64,
 }
-/// A replica that is being rebuilt or moved, or that catches up.
+/// A replica that is being rebuilt or moved, or is catching up.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rebuild {
@@ -974,25 +1022,27 @@ pub struct Rebuild {
     pub replica_id: u64,
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// Rate at which data is sent to the replica.
     #[prost(uint64, tag = "3")]
     pub bytes_per_s: u64,
-    /// an estimate
+    /// Estimated amount left to transfer.
     #[prost(uint64, tag = "4")]
     pub left_bytes: u64,
-    /// at that rate, without further writes; absent while nothing is sent
+    /// Time remaining at the current rate, assuming no further writes. Absent while nothing is being sent.
     #[prost(uint64, optional, tag = "5")]
     pub left_s: ::core::option::Option<u64>,
 }
+/// Progress of a state transfer from the leader.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CatchUp {
-    /// of data that came so far
+    /// Data received so far.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// with data in that state, those included that the replica has
+    /// Estimated number of data blocks in the state, including those that the replica already has.
     #[prost(uint64, tag = "2")]
     pub estimated_blocks: u64,
-    /// of those, in place
+    /// How many of `estimated_blocks` are in place.
     #[prost(uint64, tag = "3")]
     pub staged_blocks: u64,
 }
@@ -1001,7 +1051,7 @@ pub struct CatchUp {
 pub struct Volume {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// the Raft group's number
+    /// ID of the volume's Raft group.
     #[prost(uint64, tag = "2")]
     pub volume_id: u64,
     #[prost(uint64, tag = "3")]
@@ -1010,45 +1060,48 @@ pub struct Volume {
     pub state: i32,
     #[prost(message, repeated, tag = "5")]
     pub replicas: ::prost::alloc::vec::Vec<Replica>,
-    /// node name, empty while none is known
+    /// Node name of the volume's leader. Empty if unknown.
     #[prost(string, tag = "6")]
     pub leader: ::prost::alloc::string::String,
-    /// name of the node or the client, empty for nobody
+    /// Name of the attached node or client; "iSCSI" or "iSCSI on NODE" for an export. Empty if the volume is detached or
+    /// no leader responds.
     #[prost(string, tag = "7")]
     pub attached_to: ::prost::alloc::string::String,
-    /// "healthy", "degraded", "unavailable", "creating", "deleting"
+    /// One of "healthy", "degraded", "unavailable", "creating" or "deleting".
     #[prost(string, tag = "8")]
     pub health: ::prost::alloc::string::String,
-    /// replicas that are about to take the place of others, or to be there beside them
+    /// Incoming replicas, which will replace or add to the existing ones.
     #[prost(message, repeated, tag = "9")]
     pub joining: ::prost::alloc::vec::Vec<Replica>,
-    /// its replica count: with fewer it is degraded. 0 from engines of earlier releases
+    /// Desired replica count, below which the volume is degraded. Earlier releases report 0.
     #[prost(uint32, tag = "10")]
     pub replicas_wanted: u32,
-    /// in the answer to its creation: what its smallest disk or region holds, if that is less than its size
+    /// Capacity of the volume's smallest disk or region, if less than `size_bytes`; otherwise 0. Set only by the call that
+    /// creates the volume.
     #[prost(uint64, tag = "11")]
     pub writable_bytes: u64,
-    /// of its replicas, those that are about to go: it is to have fewer
+    /// Replicas about to be removed to lower the replica count.
     #[prost(uint64, repeated, tag = "72")]
     pub departing_replica_ids: ::prost::alloc::vec::Vec<u64>,
-    /// what its leader serves: less than size_bytes while it grows; 0 while no leader answers
+    /// Size that the leader serves, which is less than `size_bytes` during an expansion. 0 if no leader responds.
     #[prost(uint64, tag = "20")]
     pub served_bytes: u64,
-    /// in the answer to a change: of the catalogue with that change (NodeInfo.heard_revision)
+    /// A catalogue revision that includes the requested change, for comparison with `NodeInfo.heard_revision`. Set only in
+    /// replies to updates; otherwise 0.
     #[prost(uint64, tag = "21")]
     pub revision: u64,
     #[prost(message, optional, tag = "22")]
     pub limits: ::core::option::Option<VolumeLimits>,
-    /// absent if it is not encrypted
+    /// Absent if the volume is not encrypted.
     #[prost(message, optional, tag = "30")]
     pub encryption: ::core::option::Option<VolumeEncryption>,
-    /// absent if it is no clone
+    /// Absent unless the volume was cloned, restored or archived.
     #[prost(message, optional, tag = "40")]
     pub origin: ::core::option::Option<VolumeOrigin>,
-    /// that it belongs in
+    /// Pool to which the volume is assigned.
     #[prost(string, tag = "70")]
     pub pool: ::prost::alloc::string::String,
-    /// empty once all replicas are there
+    /// Destination of a pool move. Empty if there is none, or all replicas have arrived.
     #[prost(string, tag = "90")]
     pub moving_to_pool: ::prost::alloc::string::String,
     #[prost(bool, tag = "91")]
@@ -1058,57 +1111,58 @@ pub struct Volume {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// the clients of ShareVolume, the writer first
+    /// Clients attached through ShareVolume, the writer first.
     #[prost(string, repeated, tag = "93")]
     pub shared_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// empty unless it is exported over iSCSI
+    /// Target name. Empty unless the volume is exported over iSCSI.
     #[prost(string, tag = "94")]
     pub iscsi_target: ::prost::alloc::string::String,
-    /// Its own time in the bin, if it has one.
+    /// Recycle bin retention; 0 disables the bin. Absent means the engine's default, or 0 for an encrypted volume.
     #[prost(uint64, optional, tag = "95")]
     pub bin_s: ::core::option::Option<u64>,
     #[prost(bool, tag = "96")]
     pub recovery_points: bool,
-    /// What the operator has noted to recreate its PVC, as JSON.
+    /// JSON recorded by the operator to recreate the volume's PVC. Empty if there is none.
     #[prost(string, tag = "97")]
     pub claim_manifest: ::prost::alloc::string::String,
-    /// absent if it has none
+    /// Absent if all of the terms have default values.
     #[prost(message, optional, tag = "98")]
     pub terms: ::core::option::Option<VolumeTerms>,
-    /// while it is in its cold pool: the one that it returns to
+    /// Pool to which the volume returns from its cold pool. Empty unless the volume is cold.
     #[prost(string, tag = "99")]
     pub warm_pool: ::prost::alloc::string::String,
-    /// its data is only in the backup that `origin` names
+    /// The volume is archived: its data exists only in the backup named by `origin`.
     #[prost(bool, tag = "100")]
     pub asleep: bool,
-    /// its id before it first slept; 0 if it never has
+    /// The volume's ID before it was first archived. 0 if never archived.
     #[prost(uint64, tag = "101")]
     pub first_volume_id: u64,
-    /// how often it was salvaged
+    /// Number of times the volume has been salvaged.
     #[prost(uint32, tag = "102")]
     pub generation: u32,
     #[prost(message, repeated, tag = "103")]
     pub rebuilds: ::prost::alloc::vec::Vec<Rebuild>,
-    /// so that one of those converges
+    /// Writes are being throttled so that a rebuild converges.
     #[prost(bool, tag = "104")]
     pub writes_slowed: bool,
-    /// as its leader lists them; absent if there are none, or no leader answers
+    /// Lost blocks according to the leader. Absent if there are none, or no leader responds.
     #[prost(message, optional, tag = "105")]
     pub lost: ::core::option::Option<LostBlocks>,
-    /// in the answer to a creation or an update: no engine on the way has ignored its `settings`
+    /// Confirms that no engine ignored the request's `settings`. Set only by CreateVolume and UpdateVolume.
     #[prost(bool, tag = "106")]
     pub settings_applied: bool,
 }
-/// All volumes, or a page of them by name: those after `after`, at most so many.
+/// Requests all volumes, or one page in name order.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {
+    /// Lists only names that sort after this one. Empty for the first page.
     #[prost(string, tag = "1")]
     pub after: ::prost::alloc::string::String,
-    /// 0 for all
+    /// Maximum page size. 0 for no limit.
     #[prost(uint32, tag = "2")]
     pub entries_max: u32,
-    /// only those that are being restored
+    /// Lists only volumes that are being restored.
     #[prost(bool, tag = "3")]
     pub restoring: bool,
 }
@@ -1117,7 +1171,7 @@ pub struct ListVolumesRequest {
 pub struct ListVolumesReply {
     #[prost(message, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
-    /// ask again after the last one
+    /// More volumes follow: repeat the call with `after` set to the last name.
     #[prost(bool, tag = "2")]
     pub more: bool,
 }
@@ -1132,49 +1186,54 @@ pub struct GetVolumeRequest {
 pub struct DeleteVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// even while it is attached
+    /// Deletes the volume even if it is attached or has no leader.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// its snapshots, too; without, a volume that has some is refused
+    /// Also deletes the snapshots. A volume with snapshots requires either this field or `keep_snapshots`.
     #[prost(bool, tag = "40")]
     pub snapshots: bool,
-    /// its snapshots stay, can be read and cloned, and keep its name until the last of them is deleted
+    /// Keeps the snapshots available for reading and cloning. They reserve the volume's name until the last is deleted.
     #[prost(bool, tag = "72")]
     pub keep_snapshots: bool,
-    /// Bypass the bin.
+    /// Bypasses the recycle bin. Ignored by BinVolume.
     #[prost(bool, tag = "3")]
     pub now: bool,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteVolumeReply {
-    /// Until when it is in the bin; 0 if it is not.
+    /// When the volume expires from the bin; 0 if it has bypassed the bin.
     #[prost(uint64, tag = "1")]
     pub binned_until_unix_s: u64,
+    /// A consequence of the deletion that the user should know of; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub warning: ::prost::alloc::string::String,
 }
-/// Of the whole volume, through whichever engine it is used. Each request counts once, and with its payload.
+/// I/O limits for a volume as a whole, whichever engine serves it. Each request counts as one operation, and its payload
+/// counts as bandwidth.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeLimits {
-    /// requests a second, 10 to 10,000,000; 0 for no limit
+    /// IOPS limit, 10 to 10,000,000. 0 for no limit.
     #[prost(uint64, tag = "1")]
     pub iops: u64,
-    /// 1 MiB to 1 TiB a second; 0 for no limit
+    /// Bandwidth limit, 1 MiB/s to 1 TiB/s. 0 for no limit.
     #[prost(uint64, tag = "2")]
     pub bytes_per_s: u64,
-    /// milliseconds' worth of both that may be saved up, at most 60,000; 100 if absent
+    /// Milliseconds of unused IOPS and bandwidth that may accumulate for bursts, at most 60,000. Absent means 100.
     #[prost(uint32, optional, tag = "3")]
     pub burst_ms: ::core::option::Option<u32>,
 }
+/// See `VolumeLimits` for the valid ranges. Absent fields are left unchanged.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// 0 lifts the limit
+    /// 0 removes the limit.
     #[prost(uint64, optional, tag = "2")]
     pub iops: ::core::option::Option<u64>,
-    /// 0 lifts the limit
+    /// 0 removes the limit.
     #[prost(uint64, optional, tag = "3")]
     pub bytes_per_s: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "4")]
@@ -1185,7 +1244,7 @@ pub struct LimitVolumeRequest {
 pub struct ResizeVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// a multiple of 4096, not less than it has
+    /// New size: a multiple of 4096, and at least the current size.
     #[prost(uint64, tag = "2")]
     pub size_bytes: u64,
     #[prost(enumeration = "Actor", tag = "3")]
@@ -1196,7 +1255,7 @@ pub struct ResizeVolumeRequest {
 pub struct SetReplicasRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// 1, 3 or 5
+    /// New replica count: 1, 3 or 5.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
 }
@@ -1205,10 +1264,11 @@ pub struct SetReplicasRequest {
 pub struct DetachVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// even if the holder is alive
+    /// Detaches the volume even if the holder is alive.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// only if this client has it, under this generation or an older one; else there is nothing to do
+    /// Detaches only this client, and only if attached with `generation` or an older one; otherwise the call succeeds
+    /// without effect. Empty for any holder.
     #[prost(string, tag = "70")]
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "71")]
@@ -1219,23 +1279,24 @@ pub struct DetachVolumeRequest {
 pub struct AttachVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// who will write: a node's name, 1 to 253 of a-z, 0-9, '.' and '-'
+    /// Name of the writer, usually a node name: 1 to 253 characters from a-z, 0-9, '.' and '-'.
     #[prost(string, tag = "2")]
     pub client: ::prost::alloc::string::String,
-    /// the client's own count, higher at each call, such as the time in milliseconds; 1 to 2^61 - 1
+    /// A counter that the client increases for each new attachment, such as the time in milliseconds: 1 to 2^61 - 1.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// only while the client has the volume under this generation still: to connect anew; 0 for no condition
+    /// Precondition for reconnecting: the client must still be attached with this generation. AttachVolume requires a
+    /// value below `generation`. 0 for no precondition.
     #[prost(uint64, tag = "4")]
     pub instead_of: u64,
-    /// even from another client that is alive
+    /// Takes the volume even from another live client. Ignored if `instead_of` is set.
     #[prost(bool, tag = "5")]
     pub force: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
-    /// the NBD export to connect to, at any engine; it is refused once somebody else was given the volume
+    /// NBD export name, valid on any engine until the volume is attached to another client.
     #[prost(string, tag = "1")]
     pub export: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1245,6 +1306,7 @@ pub struct Attachment {
     #[prost(uint64, tag = "4")]
     pub size_bytes: u64,
 }
+/// The attachment epoch after the call. May be 0 if the named client was not attached.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DetachVolumeReply {
@@ -1262,22 +1324,22 @@ pub struct NbdBytes {
 pub struct ExportVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// ends the export, with its sessions and persistent reservations
+    /// Removes the export, with its sessions and persistent reservations.
     #[prost(bool, tag = "2")]
     pub remove: bool,
-    /// the iSCSI names that may log in; empty for all
+    /// Names of the iSCSI initiators that may log in. Empty allows all.
     #[prost(string, repeated, tag = "3")]
     pub initiators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// without it, only an engine's own machine may log in
+    /// Credential that initiators must present. An export without one accepts logins only from an engine's own host.
     #[prost(message, optional, tag = "4")]
     pub chap: ::core::option::Option<ChapCredential>,
-    /// what the target authenticates with
+    /// Credential that the target presents. Absent for no mutual authentication.
     #[prost(message, optional, tag = "5")]
     pub mutual_chap: ::core::option::Option<ChapCredential>,
-    /// several engines accept sessions, instead of redirecting them to one
+    /// Lets several engines accept sessions, instead of redirecting all sessions to one engine.
     #[prost(bool, tag = "6")]
     pub multipath: bool,
-    /// an existing export keeps the settings that are empty here
+    /// Keeps an existing export's values for the fields left empty. Setting either CHAP credential replaces both.
     #[prost(bool, tag = "7")]
     pub keep: bool,
 }
@@ -1294,7 +1356,7 @@ pub struct ChapCredential {
 pub struct IscsiTarget {
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
-    /// HOST:PORT
+    /// Portal addresses, as host:port.
     #[prost(string, repeated, tag = "2")]
     pub portals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
@@ -1315,20 +1377,20 @@ pub struct TakeOverRequest {
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// the client is an engine
+    /// The client is an engine that asks to serve the iSCSI export.
     #[prost(bool, tag = "4")]
     pub iscsi: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeOverReply {
-    /// 0 if another engine keeps serving the iSCSI export
+    /// Term granted to the new writer. 0 if another engine continues to serve the iSCSI export.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// that engine's iSCSI address
+    /// The serving engine's iSCSI address. Empty unless `term` is 0.
     #[prost(string, tag = "2")]
     pub portal: ::prost::alloc::string::String,
-    /// and its control API
+    /// The serving engine's control address. Empty unless `term` is 0.
     #[prost(string, tag = "3")]
     pub control_address: ::prost::alloc::string::String,
 }
@@ -1341,10 +1403,10 @@ pub struct GetPortalRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPortalReply {
-    /// empty if iSCSI is off
+    /// Address of the iSCSI listener. Empty if iSCSI is disabled.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// in which it serves the volume; 0 if it does not
+    /// Generation in which this engine serves the volume. 0 if not serving.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
 }
@@ -1353,14 +1415,14 @@ pub struct GetPortalReply {
 pub struct RewrapVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// another master key; the one that it has if empty
+    /// New master key. Empty keeps the current one.
     #[prost(string, tag = "2")]
     pub key_name: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RewrapVolumeReply {
-    /// false if it was under that version already
+    /// False if the data key was already wrapped with the requested key's current version.
     #[prost(bool, tag = "1")]
     pub changed: bool,
     #[prost(message, optional, tag = "2")]
@@ -1369,27 +1431,28 @@ pub struct RewrapVolumeReply {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetKeyStatusRequest {
-    /// other engines are asked, too
+    /// Also queries the other engines.
     #[prost(bool, tag = "1")]
     pub everywhere: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyStatus {
-    /// who says this
+    /// Name of the reporting engine.
     #[prost(string, tag = "1")]
     pub engine: ::prost::alloc::string::String,
-    /// the master key of volumes that name none; empty without \[encryption\]
+    /// Master key for volumes that specify none. Empty if the engine's configuration has no `encryption` section.
     #[prost(string, tag = "2")]
     pub default_key: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub services: ::prost::alloc::vec::Vec<KeyServiceStatus>,
     #[prost(message, repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<MasterKeyUse>,
-    /// encrypted volumes that were deleted while their snapshots stay: those need the key
+    /// Deleted encrypted volumes that still need their key, for retained snapshots or the recycle bin. A volume retained
+    /// only by the bin is listed as "NAME (in the bin, id ID)".
     #[prost(string, repeated, tag = "5")]
     pub kept_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// what other engines say, if they were to be asked and answer
+    /// Reports from the other engines that responded. Empty unless `everywhere` was set.
     #[prost(message, repeated, tag = "6")]
     pub others: ::prost::alloc::vec::Vec<EngineMasterKeys>,
 }
@@ -1404,17 +1467,17 @@ pub struct EngineMasterKeys {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyServiceStatus {
-    /// "file" or "vault"
+    /// One of "file", "vault" or "kms".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// where it is
+    /// Location of the key service.
     #[prost(string, tag = "2")]
     pub description: ::prost::alloc::string::String,
-    /// it wraps; the others only unwrap
+    /// This service wraps data keys. The other services only unwrap.
     #[prost(bool, tag = "3")]
     pub wraps: bool,
 }
-/// A version of a master key that is current, or that volumes are wrapped under.
+/// A master key version that is current, or that wraps some volume's data key.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MasterKeyUse {
@@ -1422,15 +1485,15 @@ pub struct MasterKeyUse {
     pub service: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub key_name: ::prost::alloc::string::String,
-    /// 0 if the current one cannot be told
+    /// 0 if no volume uses the key and its current version cannot be determined.
     #[prost(uint32, tag = "3")]
     pub version: u32,
-    /// those that cannot be opened without it
+    /// Number of volumes that cannot be opened without this version.
     #[prost(uint32, tag = "4")]
     pub volumes: u32,
     #[prost(bool, tag = "5")]
     pub current: bool,
-    /// why this engine cannot use the key now, if so
+    /// Why the engine cannot currently use the key. Empty if the key is usable.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
 }
@@ -1439,7 +1502,7 @@ pub struct MasterKeyUse {
 pub struct ReplaceDiskRequest {
     #[prost(string, tag = "1")]
     pub old_disk_id: ::prost::alloc::string::String,
-    /// the old disk itself to cancel its replacement
+    /// The replacement disk. Pass `old_disk_id` to cancel a replacement.
     #[prost(string, tag = "2")]
     pub new_disk_id: ::prost::alloc::string::String,
 }
@@ -1452,20 +1515,20 @@ pub struct GetReplacementRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
-    /// its name or id
+    /// Node name or ID.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// refused if a volume has no quorum without the node
+    /// Fails the request with FAILED_PRECONDITION (NEEDS_FORCE) if a volume has no quorum without the node.
     #[prost(bool, tag = "2")]
     pub check_volumes: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveNodeReply {
-    /// those that it had
+    /// Rebuild progress for each of the node's disks.
     #[prost(message, repeated, tag = "1")]
     pub disks: ::prost::alloc::vec::Vec<Replacement>,
-    /// that have no quorum without it
+    /// Volumes that have no quorum without the node.
     #[prost(message, repeated, tag = "2")]
     pub lost_volumes: ::prost::alloc::vec::Vec<Finding>,
 }
@@ -1474,7 +1537,7 @@ pub struct RemoveNodeReply {
 pub struct RemoveDiskRequest {
     #[prost(string, tag = "1")]
     pub disk_id: ::prost::alloc::string::String,
-    /// it stays in service, with the replicas that have not left it
+    /// Cancels the removal. The disk stays in service with its remaining replicas.
     #[prost(bool, tag = "2")]
     pub cancel: bool,
 }
@@ -1483,13 +1546,14 @@ pub struct RemoveDiskRequest {
 pub struct DiskRemoval {
     #[prost(bool, tag = "1")]
     pub done: bool,
-    /// that it still holds
+    /// Number of replicas still on the disk.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
-    /// why one of them cannot move now
+    /// Why one of the replicas cannot currently move. Empty if none is blocked.
     #[prost(string, tag = "3")]
     pub waiting: ::prost::alloc::string::String,
-    /// Only in the reply that starts the removal: volumes with lost blocks, whose former replicas are dropped with the disk.
+    /// Volumes with lost blocks whose former replicas, a possible source of repairs, are discarded with the disk. Set only
+    /// by the call that starts the removal.
     #[prost(string, repeated, tag = "4")]
     pub drops_donors_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1498,24 +1562,24 @@ pub struct DiskRemoval {
 pub struct Replacement {
     #[prost(string, tag = "1")]
     pub old_disk_id: ::prost::alloc::string::String,
-    /// empty if what it had goes to several disks
+    /// Empty if the replicas go to several disks, or the old disk was removed.
     #[prost(string, tag = "2")]
     pub new_disk_id: ::prost::alloc::string::String,
-    /// name, or id where the node is gone
+    /// Node name, or the node ID if the node is no longer known.
     #[prost(string, tag = "3")]
     pub old_node: ::prost::alloc::string::String,
-    /// empty likewise
+    /// Node name. Empty whenever `new_disk_id` is empty.
     #[prost(string, tag = "4")]
     pub new_node: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub done: bool,
-    /// groups that had a replica on the old disk
+    /// Number of Raft groups that had a replica on the old disk.
     #[prost(uint32, tag = "6")]
     pub groups: u32,
-    /// those that have none there any more
+    /// Number of groups that have left the old disk.
     #[prost(uint32, tag = "7")]
     pub groups_done: u32,
-    /// those that still have
+    /// Replica moves off the old disk that are in progress.
     #[prost(message, repeated, tag = "8")]
     pub items: ::prost::alloc::vec::Vec<ReplacementItem>,
 }
@@ -1524,33 +1588,33 @@ pub struct Replacement {
 pub struct ReplacementItem {
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// empty for the meta group
+    /// Volume name. Empty for the meta group.
     #[prost(string, tag = "2")]
     pub volume: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub old_replica_id: u64,
     #[prost(uint64, tag = "4")]
     pub new_replica_id: u64,
-    /// "make", "join", "catch-up", "switch", "withdraw"
+    /// One of "make", "join", "catch-up", "switch" or "withdraw".
     #[prost(string, tag = "5")]
     pub step: ::prost::alloc::string::String,
-    /// entries that the new replica has
+    /// Last log index of the new replica. 0 if the replica does not respond.
     #[prost(uint64, tag = "6")]
     pub entries_held: u64,
-    /// entries that the leader has
+    /// Highest log index among the replicas that respond.
     #[prost(uint64, tag = "7")]
     pub entries_last: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLocalReplicasRequest {
-    /// 0: all volumes; 1: the meta group
+    /// Volume to list. 0 selects all volumes, and 1 the meta group.
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// and what each of their snapshots takes
+    /// Includes the space used by each snapshot.
     #[prost(bool, tag = "40")]
     pub with_snapshots: bool,
-    /// instead of all volumes. Earlier releases ignore it
+    /// If not empty, selects these volumes instead of all volumes. Earlier releases ignore this field.
     #[prost(uint64, repeated, tag = "41")]
     pub volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1571,7 +1635,7 @@ pub struct LocalReplica {
 pub struct ListLocalReplicasReply {
     #[prost(message, repeated, tag = "1")]
     pub replicas: ::prost::alloc::vec::Vec<LocalReplica>,
-    /// volumes whose clients have had no answer from this engine for ten seconds
+    /// Volumes whose clients have had no response from this engine for ten seconds.
     #[prost(uint64, repeated, tag = "2")]
     pub stalled_volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1582,10 +1646,11 @@ pub struct ReportReplicaRequest {
     pub volume_id: u64,
     #[prost(uint64, tag = "2")]
     pub replica_id: u64,
-    /// made if false
+    /// True if the replica was removed, false if created.
     #[prost(bool, tag = "3")]
     pub dropped: bool,
-    /// instead of all that, a cairn.meta.v1.Remains that knows its volume better than a salvaged catalogue
+    /// An encoded `cairn.meta.v1.Remains` with newer information about its volume than a salvaged catalogue has. If set,
+    /// supersedes the other fields.
     #[prost(bytes = "vec", tag = "4")]
     pub witness: ::prost::alloc::vec::Vec<u8>,
 }
@@ -1597,13 +1662,13 @@ pub struct ReportReplicaReply {}
 pub struct AdvanceSwapRequest {
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// the one that comes
+    /// The incoming replica.
     #[prost(uint64, tag = "2")]
     pub replica_id: u64,
-    /// as in ReplacementItem, "settled" or "withdrawn"
+    /// A value of `ReplacementItem.step`, "settled", "joined" or "withdrawn".
     #[prost(string, tag = "3")]
     pub step: ::prost::alloc::string::String,
-    /// with "settled": the group's last change of members
+    /// Revision of the group's last membership change. Used with the steps "settled" and "joined".
     #[prost(uint64, tag = "4")]
     pub revision: u64,
 }
@@ -1615,10 +1680,10 @@ pub struct AdvanceSwapReply {}
 pub struct OpenDiskRequest {
     #[prost(string, tag = "1")]
     pub disk_id: ::prost::alloc::string::String,
-    /// which opening of the disk it is
+    /// Sequence number of this opening of the disk.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// NodeInfo.process of whoever asks
+    /// The caller's `NodeInfo.process`.
     #[prost(uint64, tag = "3")]
     pub process: u64,
     #[prost(string, tag = "4")]
@@ -1633,10 +1698,10 @@ pub struct OpenDiskReply {
     pub verdict: i32,
     #[prost(string, tag = "2")]
     pub holder_address: ::prost::alloc::string::String,
-    /// the last opening that is known to have written
+    /// Latest incarnation known to have written to the disk.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
-    /// as in PingReply
+    /// See `PingReply.salvages`.
     #[prost(uint64, tag = "4")]
     pub salvages: u64,
 }
@@ -1645,7 +1710,7 @@ pub struct OpenDiskReply {
 pub struct RegisterNodeRequest {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<NodeSpec>,
-    /// somebody has added it: its retirement ends
+    /// The node was explicitly added again, which ends its retirement.
     #[prost(bool, tag = "2")]
     pub readmit: bool,
 }
@@ -1657,7 +1722,7 @@ pub struct RegisterNodeReply {}
 pub struct Snapshot {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// unique among the volume's
+    /// Unique among the volume's snapshots.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -1666,34 +1731,37 @@ pub struct Snapshot {
     pub snapshot_id: u64,
     #[prost(enumeration = "SnapshotState", tag = "5")]
     pub state: i32,
-    /// when it was asked for, by the clock of the meta leader
+    /// Time of the request, by the meta leader's clock.
     #[prost(uint64, tag = "6")]
     pub created_unix_s: u64,
-    /// the volume's size then; 0 while it is not made
+    /// Volume size when the snapshot was taken. 0 until then.
     #[prost(uint64, tag = "7")]
     pub size_bytes: u64,
-    /// the entry of the volume's log that made it
+    /// Index of the entry in the volume's log that created the snapshot.
     #[prost(uint64, tag = "8")]
     pub index: u64,
-    /// what the volume has replaced since and no newer snapshot shows; absent if nobody tells
+    /// Data in this snapshot that the volume has since overwritten and no newer snapshot contains. The only remaining
+    /// snapshot of a deleted volume counts all of the volume's data. Absent if the volume's leader was not queried or did
+    /// not respond.
     #[prost(uint64, optional, tag = "9")]
     pub kept_bytes: ::core::option::Option<u64>,
-    /// of that, what its deletion would free
+    /// The part of `kept_bytes` that deleting the snapshot would free. Absent whenever `kept_bytes` is absent.
     #[prost(uint64, optional, tag = "10")]
     pub exclusive_bytes: ::core::option::Option<u64>,
-    /// those that were made at one instant have the same; 0 if it was made alone
+    /// ID shared by the members of a group snapshot. 0 for an individual snapshot.
     #[prost(uint64, tag = "11")]
     pub together_id: u64,
-    /// names of those that have its data
+    /// Names of the nodes that store the snapshot.
     #[prost(string, repeated, tag = "72")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A revert has made it, or has kept it as its target.
+    /// The snapshot is a revert's undo snapshot, or was kept by KeepPoint as a revert target.
     #[prost(bool, tag = "12")]
     pub of_revert: bool,
-    /// Its filesystem was frozen while it was taken.
+    /// The volume's filesystem was frozen while the snapshot was taken.
     #[prost(bool, tag = "13")]
     pub frozen: bool,
 }
+/// Space used by a snapshot. See the fields of the same names in `Snapshot`.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotSpace {
@@ -1709,7 +1777,7 @@ pub struct SnapshotSpace {
 pub struct FreezeVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// of the attempt
+    /// Identifies the snapshot attempt.
     #[prost(uint64, tag = "2")]
     pub token: u64,
     #[prost(bool, tag = "3")]
@@ -1733,10 +1801,10 @@ pub struct CreateSnapshotRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateSnapshotsTogetherRequest {
-    /// 1 to 64, each once
+    /// Names of 1 to 64 distinct volumes.
     #[prost(string, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// of each of the snapshots
+    /// Name given to each snapshot.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "Freeze", tag = "3")]
@@ -1747,19 +1815,19 @@ pub struct CreateSnapshotsTogetherRequest {
 pub struct HoldVolumeRequest {
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// of the attempt
+    /// Identifies the snapshot attempt.
     #[prost(uint64, tag = "2")]
     pub token: u64,
     #[prost(enumeration = "HoldStep", tag = "3")]
     pub step: i32,
-    /// to be taken
+    /// Snapshot to create in the TAKE step.
     #[prost(uint64, tag = "4")]
     pub snapshot_id: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldVolumeReply {
-    /// of what was taken
+    /// Index of the entry in the volume's log that created the snapshot.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(uint64, tag = "2")]
@@ -1768,13 +1836,13 @@ pub struct HoldVolumeReply {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSnapshotsRequest {
-    /// empty for all
+    /// Volume name to filter by. Empty for all volumes.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// only those of this name; empty for all
+    /// Snapshot name to filter by. Empty for all names.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// what each takes is not asked for, which is much quicker
+    /// Omits `kept_bytes` and `exclusive_bytes`, which makes the call much faster.
     #[prost(bool, tag = "3")]
     pub without_space: bool,
 }
@@ -1799,14 +1867,14 @@ pub struct DeleteSnapshotRequest {
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Bypass the bin.
+    /// Bypasses the recycle bin.
     #[prost(bool, tag = "3")]
     pub now: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteSnapshotReply {
-    /// Until when it is in the bin; 0 if it is not.
+    /// Time at which the snapshot expires from the recycle bin. 0 if the snapshot is not in the bin.
     #[prost(uint64, tag = "1")]
     pub binned_until_unix_s: u64,
 }
@@ -1815,38 +1883,40 @@ pub struct DeleteSnapshotReply {
 pub struct DiffSnapshotsRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// the earlier snapshot; empty for an empty volume
+    /// Name of the earlier snapshot. Empty compares against an empty volume.
     #[prost(string, tag = "2")]
     pub from: ::prost::alloc::string::String,
-    /// the later one
+    /// Name of the later snapshot.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
-    /// where to begin: a multiple of 4096, at most the size of the later snapshot
+    /// Starting offset: a multiple of 4096, at most the size of the later snapshot.
     #[prost(uint64, tag = "4")]
     pub first_byte: u64,
 }
-/// A block is told if it was written, zeroed or trimmed between the two and something of that is left to see.
+/// Blocks that were written, zeroed or trimmed between two snapshots, where some effect is still visible in the later
+/// one.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangedExtent {
-    /// bytes
+    /// Offset in bytes.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
+    /// Length in bytes.
     #[prost(uint64, tag = "2")]
     pub length: u64,
-    /// reads as zeros in the later snapshot; else data
+    /// True if the extent reads as zeros in the later snapshot, false if the extent contains data.
     #[prost(bool, tag = "3")]
     pub zero: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DiffSnapshotsReply {
-    /// of the later snapshot
+    /// Size of the later snapshot.
     #[prost(uint64, tag = "1")]
     pub size_bytes: u64,
     #[prost(message, repeated, tag = "2")]
     pub extents: ::prost::alloc::vec::Vec<ChangedExtent>,
-    /// everything before has been told: where to begin again
+    /// Offset below which all changes have been reported. Pass as `first_byte` to resume.
     #[prost(uint64, tag = "3")]
     pub next_byte: u64,
 }
@@ -1857,14 +1927,14 @@ pub struct ReportSnapshotRequest {
     pub volume_id: u64,
     #[prost(uint64, tag = "2")]
     pub snapshot_id: u64,
-    /// made if false
+    /// True if the snapshot was deleted, false if created.
     #[prost(bool, tag = "3")]
     pub deleted: bool,
     #[prost(uint64, tag = "4")]
     pub index: u64,
     #[prost(uint64, tag = "5")]
     pub size_bytes: u64,
-    /// of the reporting replica. ABORTED if the volume was salvaged since
+    /// Salvage generation of the reporting replica. The call fails with ABORTED if the volume has been salvaged since.
     #[prost(uint32, optional, tag = "6")]
     pub generation: ::core::option::Option<u32>,
 }
@@ -1891,7 +1961,7 @@ pub struct ReplicaIds {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetHealthRequest {
-    /// if there is no meta leader, the engine that is asked tells what it knows
+    /// Lets this engine answer from its own view if there is no meta leader.
     #[prost(bool, tag = "1")]
     pub without_leader: bool,
 }
@@ -1900,36 +1970,37 @@ pub struct GetHealthRequest {
 pub struct Health {
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeHealth>,
-    /// why nothing is replaced although nodes are silent; empty if that is not so
+    /// Why rebuilds are withheld although nodes are unreachable; otherwise empty.
     #[prost(string, tag = "2")]
     pub outage: ::prost::alloc::string::String,
-    /// volumes that are not as they should be and cannot be helped now, with the reason; at most 100
+    /// Volumes that cannot currently be brought to their desired state, with the reasons. Limited to 100 entries.
     #[prost(message, repeated, tag = "3")]
     pub waiting: ::prost::alloc::vec::Vec<Finding>,
-    /// replicas that are coming or going now
+    /// Number of replicas being added, moved or removed.
     #[prost(uint32, tag = "4")]
     pub moves: u32,
-    /// that this leader has begun for the balance
+    /// Number of rebalancing moves started by the current meta leader.
     #[prost(uint64, tag = "5")]
     pub balance_moves: u64,
-    /// the last look found nothing to move, and nothing kept the balance from looking
+    /// No move is running, the last reconciliation found nothing to move, and nothing blocked rebalancing.
     #[prost(bool, tag = "6")]
     pub at_rest: bool,
-    /// when volumes that have moved recently may move for the balance; 0 if none waits for that
+    /// Time until recently moved volumes may be rebalanced again. 0 if none is waiting.
     #[prost(uint64, tag = "7")]
     pub balance_resumes_in_s: u64,
     #[prost(message, repeated, tag = "8")]
     pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
-    /// why no meta leader has answered. Then silent_ms is 1 for each node that did not answer just now
+    /// Why no meta leader answered; empty if one did. If set, `NodeHealth.silent_ms` and `isolated_ms` are 1 for nodes
+    /// that just failed the corresponding probe.
     #[prost(string, tag = "9")]
     pub no_leader: ::prost::alloc::string::String,
-    /// volumes whose salvage was begun and is not complete
+    /// Volumes with an unfinished salvage.
     #[prost(string, repeated, tag = "10")]
     pub salvaging: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// absent from earlier releases
+    /// Earlier releases omit this field.
     #[prost(message, optional, tag = "11")]
     pub rebuilds: ::core::option::Option<RebuildSettings>,
-    /// former replicas whose disks a rebuild needs; absent from earlier releases
+    /// Former replicas that occupy disks needed for a rebuild. Earlier releases omit this field.
     #[prost(message, optional, tag = "12")]
     pub obstacles: ::core::option::Option<ReplicaIds>,
 }
@@ -1944,41 +2015,43 @@ pub struct NodeHealth {
     pub zone: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub rack: ::prost::alloc::string::String,
-    /// for how long most of its watchers have missed it, each by its own clock; 0 if they do not
+    /// How long a majority of the node's watchers have found it unreachable, each by its own clock. 0 if there is no such
+    /// majority.
     #[prost(uint64, tag = "5")]
     pub silent_ms: u64,
-    /// whose word counts now; with 0 nothing is known of it
+    /// Number of engines that watch the node and whose reports currently count. 0 means that reachability is unknown.
     #[prost(uint32, tag = "6")]
     pub watchers: u32,
-    /// its disks are given up
+    /// The node's disks were declared lost, so their replicas are rebuilt on other nodes.
     #[prost(bool, tag = "7")]
     pub gone: bool,
     #[prost(bool, tag = "8")]
     pub meta_member: bool,
-    /// that it holds or is about to, that of the meta group included
+    /// Number of current and incoming replicas on the node, including the meta group's.
     #[prost(uint32, tag = "9")]
     pub replicas: u32,
-    /// who has asked for its permit to be away
+    /// Holders of drain requests for the node.
     #[prost(string, repeated, tag = "10")]
     pub holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// it has that permit
+    /// The node has drain approval.
     #[prost(bool, tag = "11")]
     pub permitted: bool,
-    /// it is emptied, because it leaves for good
+    /// The node is being evacuated to leave the cluster permanently.
     #[prost(bool, tag = "12")]
     pub retiring: bool,
-    /// replicas that are lost here or have to leave, and that no disk can take. 0 from earlier releases
+    /// Number of the node's replicas that are lost or must move, and that no disk can take. Earlier releases report 0.
     #[prost(uint32, tag = "13")]
     pub unplaced: u32,
-    /// as silent_ms, while it answers on the control network but not on that for replication
+    /// How long the node has been reachable on the control network but not on the replication network, measured like
+    /// `silent_ms`. 0 if not isolated.
     #[prost(uint64, tag = "14")]
     pub isolated_ms: u64,
 }
-/// A sentence about a volume.
+/// A human-readable statement about a volume.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finding {
-    /// empty for the meta group
+    /// Volume name. Empty for the meta group.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1987,43 +2060,45 @@ pub struct Finding {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainNodeRequest {
-    /// its name or id
+    /// Node name or ID.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// who asks, such as "cli", "drain" or "upgrade": 1 to 63 of a-z, 0-9 and '-'. The permit lasts while any holder has it.
+    /// The requester, such as "cli", "drain" or "upgrade": 1 to 63 characters from a-z, 0-9 and '-'. The approval lasts
+    /// while any holder remains. If several nodes are retiring, one with the holder "evict" is evacuated first.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// Of several nodes that retire, one that "evict" retires is emptied first
-    ///
-    /// it leaves for good: all its replicas move first, not only those that a majority needs
+    /// Retires the node permanently. All replicas move off first, not only those needed for a quorum.
     #[prost(bool, tag = "3")]
     pub retire: bool,
-    /// the request ends by itself so long after it was last made, unless it retires; 1,800 if 0, at most 86,400
+    /// Time after the latest call at which the request expires: at most 86,400, and 0 means 1,800. A retirement does not
+    /// expire.
     #[prost(uint32, tag = "4")]
     pub valid_s: u32,
-    /// a new retirement is refused unless every replica has a place now; without, it waits for places
+    /// Rejects a new retirement with FAILED_PRECONDITION unless every replica can be placed now. If false, the retirement
+    /// waits for capacity.
     #[prost(bool, tag = "5")]
     pub check_room: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {
-    /// the node may stop now: no majority needs it, and it leads nothing that another could
+    /// The node may stop now: no quorum depends on it, and it leads no group that another node could lead.
     #[prost(bool, tag = "1")]
     pub granted: bool,
-    /// why not, with the remedy
+    /// Why approval is withheld, and the remedy. Empty if granted.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// that it still holds
+    /// Number of replicas still on the node.
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReturnNodeRequest {
+    /// Node name or ID.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// all if empty
+    /// Holder whose request ends. Empty for all holders.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
 }
@@ -2033,11 +2108,13 @@ pub struct ReturnNodeReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateNodeRequest {
+    /// Node name or ID.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// empty for none
+    /// Empty for no zone.
     #[prost(string, tag = "2")]
     pub zone: ::prost::alloc::string::String,
+    /// Empty for no rack.
     #[prost(string, tag = "3")]
     pub rack: ::prost::alloc::string::String,
 }
@@ -2047,7 +2124,7 @@ pub struct LocateNodeReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRebuildsRequest {
-    /// at least 1 MiB; 0 lifts the limit
+    /// Rebuild rate limit per receiving disk or region, at least 1 MiB/s. 0 removes the limit.
     #[prost(uint64, optional, tag = "1")]
     pub bytes_per_s: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "2")]
@@ -2056,27 +2133,28 @@ pub struct SetRebuildsRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebuildSettings {
-    /// that each disk or region receives at most; 0 for no limit
+    /// Rebuild rate limit per receiving disk or region. 0 for no limit.
     #[prost(uint64, tag = "1")]
     pub bytes_per_s: u64,
     #[prost(bool, tag = "2")]
     pub paused: bool,
 }
+/// Exactly one of `pool`, `from_node` and `cancel` must be set.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// all replicas go there, one by one. Repeating it succeeds
+    /// Pool to which all replicas move, one at a time.
     #[prost(string, tag = "2")]
     pub pool: ::prost::alloc::string::String,
-    /// or the replica on this node goes
+    /// Name or ID of the node whose replica moves.
     #[prost(string, tag = "3")]
     pub from_node: ::prost::alloc::string::String,
-    /// to this one; to the best if empty
+    /// Destination node for the replica on `from_node`. Empty chooses the best node.
     #[prost(string, tag = "4")]
     pub to_node: ::prost::alloc::string::String,
-    /// or what is under way is cancelled: a move, a move to a pool, or more replicas
+    /// Cancels a running replica move, pool move or replica count increase.
     #[prost(bool, tag = "5")]
     pub cancel: bool,
 }
@@ -2085,7 +2163,8 @@ pub struct MoveVolumeRequest {
 pub struct UpdateVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// an empty value removes one. At most 16 besides Cairn's own, with keys of 63 and values of 255 bytes
+    /// Labels to set; an empty value removes the label. A volume has at most 16 labels besides Cairn's own, with keys of
+    /// up to 63 bytes and values of up to 255 bytes.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -2093,13 +2172,14 @@ pub struct UpdateVolumeRequest {
     >,
     #[prost(bool, optional, tag = "3")]
     pub strict_spread: ::core::option::Option<bool>,
-    /// as VolumeSettings.named; only those that can change in place
+    /// Settings to change, keyed like `VolumeSettings.named`. Only settings that can change in place are allowed.
     #[prost(map = "string, string", tag = "4")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The generation under which a copy's worker holds the volume. ABORTED if it does not; otherwise no quota refuses the update.
+    /// Attachment generation of a standby's worker; absent for other callers. The call fails with ABORTED unless the
+    /// worker is attached with this generation, and is otherwise exempt from quotas.
     #[prost(uint64, optional, tag = "5")]
     pub standby_token: ::core::option::Option<u64>,
 }
@@ -2112,73 +2192,73 @@ pub struct ExplainVolumeRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Explanation {
-    /// for each: where it is, how it is, and the best other place
+    /// Each replica's location, condition and best alternative location.
     #[prost(string, repeated, tag = "1")]
     pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// what the cluster does about the volume, or why it cannot
+    /// What the cluster is doing about the volume, or why no action is possible.
     #[prost(string, tag = "2")]
     pub plan: ::prost::alloc::string::String,
-    /// what a write waits for
+    /// What a write to the volume waits for.
     #[prost(string, tag = "3")]
     pub writes: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhatIfRequest {
-    /// NODE, zone=ZONE or rack=RACK
+    /// Nodes assumed to be offline, each given as NODE, zone=ZONE or rack=RACK.
     #[prost(string, repeated, tag = "1")]
     pub without: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// the one node is drained first
+    /// Assumes that the node is drained first. `without` must select exactly one node.
     #[prost(bool, tag = "2")]
     pub drain: bool,
-    /// with drain: for good
+    /// Treats the drain as a permanent retirement. Ignored unless `drain` is set.
     #[prost(bool, tag = "3")]
     pub retire: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WhatIfReply {
-    /// that this means
+    /// Names of the selected nodes.
     #[prost(string, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// without a majority
+    /// Volumes that would lose their quorum.
     #[prost(message, repeated, tag = "2")]
     pub stopped: ::prost::alloc::vec::Vec<Finding>,
-    /// serving, with fewer replicas
+    /// Volumes that would keep serving with fewer replicas.
     #[prost(message, repeated, tag = "3")]
     pub degraded: ::prost::alloc::vec::Vec<Finding>,
-    /// of the degraded, those for whose new replicas there would be no place
+    /// Degraded volumes whose replacement replicas could not be placed.
     #[prost(message, repeated, tag = "4")]
     pub unrestorable: ::prost::alloc::vec::Vec<Finding>,
-    /// that a drain moves off the node first
+    /// Volumes that the drain would first move off the node.
     #[prost(message, repeated, tag = "5")]
     pub moved: ::prost::alloc::vec::Vec<Finding>,
-    /// that it would have to move, and cannot
+    /// Volumes that the drain would need to move but could not.
     #[prost(message, repeated, tag = "6")]
     pub blocked: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportSilenceRequest {
-    /// the watcher
+    /// The reporting node.
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// for each node that it watches, by id; 0 if that answers
+    /// How long each watched node has been unreachable, by node ID. 0 for a node that responds.
     #[prost(map = "string, uint64", tag = "2")]
     pub silent_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
-    /// the same for nodes that answer, but whose data port is unreachable
+    /// How long the data port of each otherwise responsive node has been unreachable, by node ID.
     #[prost(map = "string, uint64", tag = "3")]
     pub isolated_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
-    /// absent if a disk's thread is blocked, and from earlier releases
+    /// The reporter's state. Absent if a disk's thread is blocked, or the reporter runs an earlier release.
     #[prost(message, optional, tag = "4")]
     pub info: ::core::option::Option<NodeInfo>,
-    /// counts this process's reports, so that a gap shows
+    /// Sequence number of the report within the process, for detecting gaps.
     #[prost(uint64, tag = "5")]
     pub serial: u64,
-    /// whose replicas there may have changed since the last report
+    /// Volumes whose replicas on the reporting node may have changed since the last report.
     #[prost(uint64, repeated, tag = "6")]
     pub active_volume_ids: ::prost::alloc::vec::Vec<u64>,
-    /// some of its clients get no answers
+    /// Some of the reporter's clients are getting no responses.
     #[prost(bool, tag = "7")]
     pub has_stalled: bool,
 }
@@ -2188,10 +2268,10 @@ pub struct ReportSilenceReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingRequest {
-    /// as in the reply, of the engine that asks
+    /// The caller's salvage counter; see `PingReply.salvages`.
     #[prost(uint64, tag = "1")]
     pub salvages: u64,
-    /// its address
+    /// The caller's control address.
     #[prost(string, tag = "2")]
     pub control_address: ::prost::alloc::string::String,
 }
@@ -2200,7 +2280,7 @@ pub struct PingRequest {
 pub struct PingReply {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// rises with each salvage that this engine knows of
+    /// A counter that increases with each salvage known to this engine.
     #[prost(uint64, tag = "2")]
     pub salvages: u64,
 }
@@ -2209,32 +2289,33 @@ pub struct PingReply {
 pub struct SalvageVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// empty for the node with the most recent replica
+    /// Name or ID of the node whose replica survives. Empty chooses the most up-to-date replica.
     #[prost(string, tag = "2")]
     pub from_node: ::prost::alloc::string::String,
-    /// without, nothing is changed
+    /// Performs the salvage. If false, the call is a dry run.
     #[prost(bool, tag = "3")]
     pub confirmed: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageClusterRequest {
-    /// without, nothing is changed
+    /// Performs the salvage. If false, the call is a dry run.
     #[prost(bool, tag = "1")]
     pub confirmed: bool,
-    /// control addresses of further engines to ask, which the catalogue of this one may not know
+    /// Control addresses of additional engines to query, which this engine's catalogue may not list.
     #[prost(string, repeated, tag = "2")]
     pub engines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageReply {
-    /// where the volume or the meta group goes on
+    /// Name of the node from which the volume or meta group is recovered.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// what may be lost, in sentences
+    /// Human-readable descriptions of what may be lost.
     #[prost(string, repeated, tag = "2")]
     pub consequences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// False for a dry run.
     #[prost(bool, tag = "3")]
     pub done: bool,
 }
@@ -2245,7 +2326,7 @@ pub struct GetRemainsRequest {
     pub with_catalogue: bool,
     #[prost(bool, tag = "2")]
     pub with_replicas: bool,
-    /// 0 for the replicas of all groups
+    /// Group whose replicas to return. 0 for all groups.
     #[prost(uint64, tag = "3")]
     pub volume_id: u64,
 }
@@ -2256,13 +2337,13 @@ pub struct GetRemainsReply {
     pub node_id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub catalogue: ::core::option::Option<Catalogue>,
-    /// each a cairn.meta.v1.Remains
+    /// One encoded `cairn.meta.v1.Remains` per replica.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// it still reads a disk
+    /// The engine is still recovering a disk.
     #[prost(bool, tag = "4")]
     pub is_starting: bool,
-    /// one that responds
+    /// The engine has at least one responsive disk.
     #[prost(bool, tag = "5")]
     pub has_disk: bool,
 }
@@ -2275,7 +2356,7 @@ pub struct SalvageReplicaRequest {
     pub replica_id: u64,
     #[prost(string, tag = "3")]
     pub disk_id: ::prost::alloc::string::String,
-    /// other replicas up to this number are fenced
+    /// All other replicas with IDs up to this value are fenced.
     #[prost(uint64, tag = "4")]
     pub replica_last: u64,
     #[prost(uint32, tag = "5")]
@@ -2284,20 +2365,20 @@ pub struct SalvageReplicaRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageReplicaReply {
-    /// a cairn.meta.v1.Remains
+    /// An encoded `cairn.meta.v1.Remains`.
     #[prost(bytes = "vec", tag = "1")]
     pub replica: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetActivityRequest {
-    /// whose last five minutes are wanted; 0 for none
+    /// Volume whose last five minutes of load to return. 0 for none.
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
-    /// and how full each disk has been
+    /// Includes each disk's space usage history.
     #[prost(bool, tag = "2")]
     pub with_space: bool,
-    /// and the last five minutes of all volumes together
+    /// Includes the last five minutes of load for all volumes combined.
     #[prost(bool, tag = "3")]
     pub with_total: bool,
 }
@@ -2307,42 +2388,43 @@ pub struct Activity {
     #[prost(message, repeated, tag = "1")]
     pub engines: ::prost::alloc::vec::Vec<EngineActivity>,
 }
-/// Each engine tells times by its own clock, as seconds from now.
+/// One engine's recent metrics. Times are in seconds relative to now, by that engine's clock.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EngineActivity {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// by number: those that were used through this engine in the last five seconds
+    /// Load of each volume used through the engine in the last five seconds, by volume ID.
     #[prost(map = "uint64, message", tag = "2")]
     pub volumes: ::std::collections::HashMap<u64, Load>,
-    /// of the volume that was asked for, five seconds each, the newest first
+    /// Load of the requested volume in five-second intervals, newest first.
     #[prost(message, repeated, tag = "3")]
     pub recent: ::prost::alloc::vec::Vec<Load>,
     #[prost(message, repeated, tag = "4")]
     pub disks: ::prost::alloc::vec::Vec<DiskActivity>,
+    /// Time until the engine's certificate expires; negative once expired. Absent if there is no certificate.
     #[prost(int64, optional, tag = "5")]
     pub certificate_ends_in_s: ::core::option::Option<i64>,
-    /// once less than half of its life is left, although it was renewed
+    /// Time until the key service token expires. Absent unless less than half of its lifetime remains despite renewal.
     #[prost(int64, optional, tag = "6")]
     pub key_token_ends_in_s: ::core::option::Option<i64>,
-    /// one has, in the last five minutes
+    /// A key service request failed in the last five minutes.
     #[prost(bool, tag = "7")]
     pub key_requests_fail: bool,
-    /// in half of the last five minutes, more than one commit in a hundred took half a second
+    /// More than 1% of commits took at least half a second, during half of the last five minutes.
     #[prost(bool, tag = "8")]
     pub writes_slow: bool,
-    /// it cannot be written to data_dir
+    /// The engine cannot write the catalogue to its `data_dir`.
     #[prost(bool, tag = "9")]
     pub catalogue_unwritten: bool,
-    /// the address of an engine from another salvage of the cluster that it has met lately; empty if none
+    /// Address of a recently seen engine that belongs to a different salvage of the cluster. Empty if there is none.
     #[prost(string, tag = "10")]
     pub rival: ::prost::alloc::string::String,
-    /// like `recent`, for all volumes together; empty unless it was asked for
+    /// Combined load of all volumes, in the format of `recent`. Empty unless `with_total` was set.
     #[prost(message, repeated, tag = "11")]
     pub total: ::prost::alloc::vec::Vec<Load>,
 }
-/// All but the percentile are rates per second, so that the loads of several engines add up.
+/// I/O load. All fields except `p99_seconds` are rates per second, and can be summed across engines.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct Load {
@@ -2354,15 +2436,16 @@ pub struct Load {
     pub read_bytes: f64,
     #[prost(double, tag = "4")]
     pub write_bytes: f64,
-    /// that reads took together: divided by `reads`, the mean of one
+    /// Total time spent in reads. Divide by `reads` for the mean latency.
     #[prost(double, tag = "5")]
     pub read_seconds: f64,
+    /// Total time spent in writes. Divide by `writes` for the mean latency.
     #[prost(double, tag = "6")]
     pub write_seconds: f64,
-    /// of both, what they waited for the volume's limits
+    /// The part of the read and write time spent waiting for the volume's I/O limits.
     #[prost(double, tag = "7")]
     pub throttled_seconds: f64,
-    /// 99th percentile latency of reads and writes, estimated; absent without requests
+    /// Estimated 99th percentile latency of reads and writes. Absent if there were no requests.
     #[prost(double, optional, tag = "8")]
     pub p99_seconds: ::core::option::Option<f64>,
 }
@@ -2371,27 +2454,29 @@ pub struct Load {
 pub struct DiskActivity {
     #[prost(string, tag = "1")]
     pub disk_id: ::prost::alloc::string::String,
-    /// the mean of its durable writes, when it last had any in the last five minutes
+    /// Mean latency of durable writes in the latest interval that had any. Absent if there were none in the last five
+    /// minutes.
     #[prost(double, optional, tag = "2")]
     pub write_seconds: ::core::option::Option<f64>,
     #[prost(uint64, tag = "3")]
     pub replicas_without_room: u64,
-    /// when it last returned a damaged block, since the engine started
+    /// Seconds since the disk last returned a corrupt block. Absent if there was none since the engine started.
     #[prost(uint64, optional, tag = "4")]
     pub damaged_s_ago: ::core::option::Option<u64>,
-    /// and one of which no other replica had a good copy
+    /// Seconds since the disk last returned a corrupt block that no other replica could supply. Absent if there was none
+    /// since the engine started.
     #[prost(uint64, optional, tag = "5")]
     pub lost_s_ago: ::core::option::Option<u64>,
-    /// the trend of its last week; absent in its first six hours
+    /// Trend of space usage over the last week. Absent for the disk's first six hours.
     #[prost(double, optional, tag = "6")]
     pub growth_bytes_per_s: ::core::option::Option<f64>,
-    /// of 90 days, the newest first: each hour of two days, then each day
+    /// Space usage over 90 days, newest first: hourly for two days, then daily. Empty unless `with_space` was set.
     #[prost(message, repeated, tag = "7")]
     pub space: ::prost::alloc::vec::Vec<SpaceSample>,
-    /// by how much its block map cache is too small for its data
+    /// Additional block map cache that the disk's data needs. 0 if the cache is large enough.
     #[prost(uint64, tag = "8")]
     pub map_shortfall_bytes: u64,
-    /// Volume.lost has them. Earlier releases tell only lost_s_ago
+    /// The disk's lost blocks appear in `Volume.lost`. Earlier releases report only `lost_s_ago`.
     #[prost(bool, tag = "9")]
     pub lists_lost_blocks: bool,
 }
@@ -2406,62 +2491,62 @@ pub struct SpaceSample {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListChangesRequest {
-    /// 100 if 0, at most 1,000
+    /// Maximum number of entries, at most 1,000. 0 means 100.
     #[prost(uint32, tag = "1")]
     pub entries_max: u32,
-    /// 0 for all that is kept
+    /// Maximum age of an entry. 0 for no limit.
     #[prost(uint64, tag = "2")]
     pub within_s: u64,
-    /// only those that name it
+    /// Returns only entries that name this volume. Empty for no filter.
     #[prost(string, tag = "3")]
     pub volume: ::prost::alloc::string::String,
-    /// also what programs ask for all day: attachments, labels, looks at a scrub
+    /// Includes routine automated requests: attachments, label updates and scrub polls.
     #[prost(bool, tag = "4")]
     pub routine: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListChangesReply {
-    /// the newest first
+    /// Audit log entries, newest first.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
-    /// nodes whose logs are missing
+    /// Nodes whose audit logs could not be retrieved.
     #[prost(string, repeated, tag = "2")]
     pub silent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {
-    /// whose engine was asked
+    /// Name of the node that received the request.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// RFC 3339, by its clock
+    /// RFC 3339 timestamp, by the receiving node's clock.
     #[prost(string, tag = "2")]
     pub time: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub ms_ago: u64,
-    /// the identity of a certificate, else an address or a user's number
+    /// The caller's certificate identity, or else an address or a numeric user ID.
     #[prost(string, tag = "4")]
     pub who: ::prost::alloc::string::String,
-    /// by the asker's own word
+    /// Identity for which the caller claimed to act. Not verified.
     #[prost(string, tag = "5")]
     pub on_behalf_of: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub call: ::prost::alloc::string::String,
-    /// JSON
+    /// The request, as JSON.
     #[prost(string, tag = "7")]
     pub asked: ::prost::alloc::string::String,
-    /// "done", or the refusal
+    /// Either "done" or the error.
     #[prost(string, tag = "8")]
     pub result: ::prost::alloc::string::String,
-    /// that it was asked so in a row; this is the last of them
+    /// Number of consecutive identical requests, of which this entry is the last.
     #[prost(uint32, tag = "9")]
     pub times: u32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBinRequest {}
-/// A deleted volume or snapshot. The first three fields identify it.
+/// A volume or snapshot in the recycle bin, identified by `volume_id`, `snapshot_id` and `deleted_unix_s`.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BinEntry {
@@ -2472,6 +2557,7 @@ pub struct BinEntry {
     pub snapshot_id: u64,
     #[prost(uint64, tag = "3")]
     pub deleted_unix_s: u64,
+    /// Time at which the entry expires.
     #[prost(uint64, tag = "4")]
     pub until_unix_s: u64,
     #[prost(string, tag = "5")]
@@ -2480,13 +2566,14 @@ pub struct BinEntry {
     pub snapshot: ::prost::alloc::string::String,
     #[prost(uint64, tag = "7")]
     pub size_bytes: u64,
-    /// NAMESPACE/NAME of the volume's last PVC.
+    /// The volume's last PVC, as NAMESPACE/NAME. Empty if unknown.
     #[prost(string, tag = "8")]
     pub claim: ::prost::alloc::string::String,
+    /// JSON recorded by the operator to recreate the volume's PVC. Empty if there is none.
     #[prost(string, tag = "9")]
     pub claim_manifest: ::prost::alloc::string::String,
 }
-/// The oldest first.
+/// Recycle bin entries. ListBin returns the oldest first.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BinEntries {
@@ -2501,14 +2588,14 @@ pub struct UndeleteRequest {
     /// 0 for the volume itself.
     #[prost(uint64, tag = "2")]
     pub snapshot_id: u64,
-    /// Its name from now on.
+    /// Name for the recovered volume or snapshot. Required.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteReply {}
-/// What is absent stays as it is.
+/// See the fields of the same names in `Volume`. Absent fields are left unchanged.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProtectVolumeRequest {
@@ -2528,11 +2615,11 @@ pub struct RecoveryPoint {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub unix_s: u64,
-    /// What was overwritten between it and the next point or snapshot.
+    /// Data overwritten between this point and the next point or snapshot.
     #[prost(uint64, tag = "3")]
     pub kept_bytes: u64,
 }
-/// In the order in which they were taken, with those that were kept as snapshots.
+/// Recovery points in creation order, including those kept as snapshots.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListPointsReply {
@@ -2544,7 +2631,7 @@ pub struct ListPointsReply {
 pub struct CreatePointRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// The pod's uid. It gets one point.
+    /// UID of the pod. Each pod gets at most one recovery point.
     #[prost(string, tag = "2")]
     pub pod: ::prost::alloc::string::String,
 }
@@ -2556,39 +2643,47 @@ pub struct CreatePointReply {}
 pub struct PlanRevertRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// The name of a snapshot or recovery point.
+    /// Name of the target snapshot or recovery point.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
-    /// If none has that name: the last one that is not later than this.
+    /// Fallback if `to` matches nothing: selects the last snapshot or recovery point at or before this time. Fails with
+    /// NOT_FOUND if the retained history does not cover the time, and INVALID_ARGUMENT if the time is more than 60 seconds
+    /// ahead.
     #[prost(uint64, optional, tag = "3")]
     pub unix_s: ::core::option::Option<u64>,
+    /// The previous page's `next_byte`. 0 for the first page.
     #[prost(uint64, tag = "4")]
     pub first_byte: u64,
-    /// The sum of the earlier pages.
+    /// Sum of `RevertPlan.write_bytes` over the previous pages.
     #[prost(uint64, tag = "5")]
     pub write_bytes: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevertPlan {
-    /// The snapshot or recovery point, and its time.
+    /// Name of the target snapshot or recovery point. If `is_point` is set, this is the name that KeepPoint gives the
+    /// target.
     #[prost(string, tag = "1")]
     pub to: ::prost::alloc::string::String,
+    /// Time at which the target was taken.
     #[prost(uint64, tag = "2")]
     pub unix_s: u64,
-    /// It needs KeepPoint first.
+    /// The target is a recovery point, or a snapshot that a backup or a copy will delete. Call KeepPoint with `to` before
+    /// RevertVolume.
     #[prost(bool, tag = "3")]
     pub is_point: bool,
+    /// Amount that the revert would write, for this page only.
     #[prost(uint64, tag = "4")]
     pub write_bytes: u64,
+    /// Amount that the revert would trim, for this page only.
     #[prost(uint64, tag = "5")]
     pub trim_bytes: u64,
-    /// Where the next page begins; 0 after the last.
+    /// The `first_byte` for the next page. 0 on the last page.
     #[prost(uint64, tag = "6")]
     pub next_byte: u64,
     #[prost(uint64, tag = "7")]
     pub volume_id: u64,
-    /// On the last page: why it cannot begin even when the volume is detached.
+    /// Why the revert could not start even with the volume detached; otherwise empty. Set only on the last page.
     #[prost(string, tag = "8")]
     pub obstacle: ::prost::alloc::string::String,
 }
@@ -2597,16 +2692,17 @@ pub struct RevertPlan {
 pub struct RevertVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// A snapshot. If empty, the request is only checked.
+    /// Name of the target snapshot. If empty, the call checks the preconditions without reverting, but still detaches a
+    /// dead holder.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
-    /// The name for the snapshot of the present content.
+    /// Name for the snapshot that preserves the current content. Also identifies the revert.
     #[prost(string, tag = "3")]
     pub undo_snapshot: ::prost::alloc::string::String,
-    /// From the plan. Each disk must have that much space.
+    /// Sum of `RevertPlan.write_bytes` over all pages. Each replica's disk must have this much free space.
     #[prost(uint64, tag = "4")]
     pub write_bytes: u64,
-    /// If not 0, the volume must have this id.
+    /// Expected volume ID. A mismatch fails with NOT_FOUND. 0 skips the check.
     #[prost(uint64, tag = "5")]
     pub volume_id: u64,
 }
@@ -2615,47 +2711,51 @@ pub struct RevertVolumeRequest {
 pub struct RevertProgress {
     #[prost(bool, tag = "1")]
     pub done: bool,
-    /// The offset that it has reached.
+    /// Offset that the revert has reached. 0 once `done` is set.
     #[prost(uint64, tag = "2")]
     pub reverted_bytes: u64,
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// Why it cannot continue now.
+    /// Why the revert is currently blocked; otherwise empty.
     #[prost(string, tag = "4")]
     pub obstacle: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelRevertRequest {
+    /// Volume name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Between engines: the catalogue has recorded it.
+    /// Internal: the catalogue has recorded the cancellation. Clients leave this unset.
     #[prost(bool, tag = "2")]
     pub recorded: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelRevertReply {}
-/// Whose a volume is, and what its class has promised.
+/// A volume's tenant, and the placement and tiering policies from its storage class.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeTerms {
+    /// Empty for no tenant.
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    /// replicas are only in these; anywhere if empty
+    /// Zones to which replicas are restricted. Empty for no restriction.
     #[prost(string, repeated, tag = "2")]
     pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// a replica moves to the node that uses it
+    /// Moves a replica to the node that uses the volume.
     #[prost(bool, tag = "3")]
     pub follows: bool,
-    /// it moves there after so long without a request
+    /// Pool to which an idle volume moves. Empty for none.
     #[prost(string, tag = "4")]
     pub cold_pool: ::prost::alloc::string::String,
+    /// Time without I/O after which the volume moves to `cold_pool`. 0 for never.
     #[prost(uint64, tag = "5")]
     pub cold_after_s: u64,
-    /// it sleeps in this backup target after so long without a client
+    /// Backup target in which an unused volume is archived. Empty for none.
     #[prost(string, tag = "6")]
     pub sleep_target: ::prost::alloc::string::String,
+    /// Time without a client after which the volume is archived. 0 for never.
     #[prost(uint64, tag = "7")]
     pub sleep_after_s: u64,
 }
@@ -2666,22 +2766,24 @@ pub struct SetTermsRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub terms: ::core::option::Option<VolumeTerms>,
-    /// which to change: "tenant", "zones", "follows", "cold", "sleep"
+    /// Parts of `terms` to apply: any of "tenant", "zones", "follows", "cold" and "sleep". Other parts are unchanged.
     #[prost(string, repeated, tag = "3")]
     pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Quota {
-    /// By resource: "volumes", "snapshots", "capacity", "capacity/POOL", "snapshot-space", "backup-space", "iops", "bandwidth".
+    /// Limits by resource: "volumes" and "snapshots" (counts); "capacity", "capacity/POOL", "snapshot-space" and
+    /// "backup-space" (bytes); "iops"; and "bandwidth" (bytes per second). An omitted resource is unlimited.
     #[prost(map = "string, uint64", tag = "1")]
     pub limits: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
-    /// for volumes without a limit of their own; 0 for none
+    /// IOPS limit for volumes without their own. 0 for none.
     #[prost(uint64, tag = "2")]
     pub default_iops: u64,
+    /// Bandwidth limit for volumes without their own. 0 for none.
     #[prost(uint64, tag = "3")]
     pub default_bytes_per_s: u64,
-    /// the program that keeps it up to date; empty for people
+    /// Program that manages the quota. Empty if managed manually.
     #[prost(string, tag = "4")]
     pub manager: ::prost::alloc::string::String,
 }
@@ -2690,7 +2792,7 @@ pub struct Quota {
 pub struct SetQuotaRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    /// absent to remove it
+    /// Absent removes the quota.
     #[prost(message, optional, tag = "2")]
     pub quota: ::core::option::Option<Quota>,
 }
@@ -2700,10 +2802,10 @@ pub struct SetQuotaReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTenantsRequest {
-    /// empty for all that have a volume or a quota
+    /// Tenant to return. Empty for all tenants that have a volume, a backup or a quota.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// "snapshot-space" is that of the last sample of usage, so that no other engine is asked
+    /// Takes "snapshot-space" from the last usage sample instead of querying other engines.
     #[prost(bool, tag = "2")]
     pub without_space: bool,
 }
@@ -2712,9 +2814,10 @@ pub struct ListTenantsRequest {
 pub struct Tenant {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Absent if the tenant has no quota.
     #[prost(message, optional, tag = "2")]
     pub quota: ::core::option::Option<Quota>,
-    /// by resource
+    /// Current usage, with the keys and units of `Quota.limits`.
     #[prost(map = "string, uint64", tag = "3")]
     pub used: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
@@ -2729,16 +2832,18 @@ pub struct ListTenantsReply {
 pub struct BackupSpace {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// this, pool and labels count only if the volume no longer exists
+    /// Used only if the volume no longer exists.
     #[prost(string, tag = "2")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
-    /// the first one that it had
+    /// The volume's original ID, before any archiving.
     #[prost(uint64, tag = "4")]
     pub volume_id: u64,
+    /// Used only if the volume no longer exists.
     #[prost(string, tag = "5")]
     pub pool: ::prost::alloc::string::String,
+    /// Used only if the volume no longer exists.
     #[prost(map = "string, string", tag = "6")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -2750,10 +2855,10 @@ pub struct BackupSpace {
 pub struct ReportBackupsRequest {
     #[prost(string, tag = "1")]
     pub repository: ::prost::alloc::string::String,
-    /// it replaces what is known of the volumes from this name on,
+    /// First volume name of the range whose records this report replaces. Empty for no lower bound.
     #[prost(string, tag = "2")]
     pub first: ::prost::alloc::string::String,
-    /// up to and including this one; to the end if empty
+    /// Last volume name of the range, inclusive. Empty for no upper bound.
     #[prost(string, tag = "3")]
     pub last: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
@@ -2765,17 +2870,17 @@ pub struct ReportBackupsReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetUsageRequest {
-    /// such as 202612, in UTC
+    /// UTC month as YYYYMM, such as 202612. A month without records has no rows.
     #[prost(uint32, tag = "1")]
     pub month: u32,
-    /// rows and idle volumes that earlier pages had
+    /// Number of rows and of idle volumes to skip: the previous page's `next`, or 0 for the first page.
     #[prost(uint32, tag = "2")]
     pub skip: u32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageRow {
-    /// empty for the sum of a tenant's volumes that got no row of their own
+    /// Volume name. Empty for the total of a tenant's volumes that have no row of their own.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -2787,13 +2892,16 @@ pub struct UsageRow {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// these three count each replica
+    /// Provisioned size in byte-seconds, counting every replica.
     #[prost(double, tag = "5")]
     pub provisioned_byte_s: f64,
+    /// Stored data in byte-seconds, counting every replica.
     #[prost(double, tag = "6")]
     pub stored_byte_s: f64,
+    /// Snapshot data in byte-seconds, counting every replica.
     #[prost(double, tag = "7")]
     pub snapshot_byte_s: f64,
+    /// Backup data in byte-seconds.
     #[prost(double, tag = "8")]
     pub backup_byte_s: f64,
     #[prost(uint64, tag = "9")]
@@ -2806,7 +2914,7 @@ pub struct UsageRow {
 pub struct IdleVolume {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// without a request
+    /// Time without I/O.
     #[prost(uint64, tag = "2")]
     pub idle_s: u64,
 }
@@ -2815,20 +2923,20 @@ pub struct IdleVolume {
 pub struct UsageReport {
     #[prost(uint32, tag = "1")]
     pub month: u32,
-    /// all that are kept
+    /// All months with retained records, as YYYYMM.
     #[prost(uint32, repeated, tag = "2")]
     pub months: ::prost::alloc::vec::Vec<u32>,
-    /// of the month
+    /// How much of the month was metered.
     #[prost(uint64, tag = "3")]
     pub metered_s: u64,
-    /// the last sample of any month
+    /// Time of the latest sample in any month.
     #[prost(uint64, tag = "4")]
     pub sampled_unix_s: u64,
     #[prost(message, repeated, tag = "5")]
     pub rows: ::prost::alloc::vec::Vec<UsageRow>,
     #[prost(message, repeated, tag = "6")]
     pub idle: ::prost::alloc::vec::Vec<IdleVolume>,
-    /// `skip` of the next page; 0 after the last
+    /// The `skip` for the next page. 0 on the last page.
     #[prost(uint32, tag = "7")]
     pub next: u32,
 }
@@ -2838,30 +2946,33 @@ pub struct GetTrafficRequest {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeTraffic {
-    /// since the process started, without those of backups
+    /// Number of I/O requests since the engine started, excluding those of backups.
     #[prost(uint64, tag = "1")]
     pub requests: u64,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// a client on this node is connected
+    /// A client on this node is connected.
     #[prost(bool, tag = "3")]
     pub open: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Traffic {
+    /// See `NodeInfo.process`.
     #[prost(uint64, tag = "1")]
     pub process: u64,
+    /// Counters by volume ID.
     #[prost(map = "uint64, message", tag = "2")]
     pub volumes: ::std::collections::HashMap<u64, VolumeTraffic>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlanSleepRequest {
-    /// this one, whatever its terms; empty for those that are due
+    /// Volume to archive regardless of its policy. If both this field and `backups` are empty, up to 100 volumes that are
+    /// due are returned.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// names of backups of sleeping volumes
+    /// Names of archive backups to check for being obsolete or foreign.
     #[prost(string, repeated, tag = "2")]
     pub backups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2874,7 +2985,7 @@ pub struct SleepOrder {
     pub volume_id: u64,
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
-    /// the name that its backup must have; the snapshot must be taken after this answer
+    /// Name that the backup must have. The backup's snapshot must be taken after this order is received.
     #[prost(string, tag = "4")]
     pub backup: ::prost::alloc::string::String,
 }
@@ -2883,13 +2994,13 @@ pub struct SleepOrder {
 pub struct SleepPlan {
     #[prost(message, repeated, tag = "1")]
     pub due: ::prost::alloc::vec::Vec<SleepOrder>,
-    /// of `backups`, those that no volume needs or can come to need
+    /// The requested `backups` that no volume needs now or can need later.
     #[prost(string, repeated, tag = "2")]
     pub obsolete: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// TARGET/VOLUME@NAME of those that volumes need
+    /// All archive backups that volumes need, as TARGET/VOLUME@NAME.
     #[prost(string, repeated, tag = "3")]
     pub needed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// of `backups`, those of another cluster or from before a salvage that no volume here needs
+    /// The requested `backups` that come from another cluster or predate a salvage, and that no volume here needs.
     #[prost(string, repeated, tag = "4")]
     pub foreign: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2898,12 +3009,14 @@ pub struct SleepPlan {
 pub struct SleepVolumeRequest {
     #[prost(message, optional, tag = "1")]
     pub order: ::core::option::Option<SleepOrder>,
-    /// these two as in CreateVolumeRequest
+    /// See `CreateVolumeRequest.source_backup`. Must contain the order's backup name unless `abandon` is set.
     #[prost(string, tag = "2")]
     pub source_backup: ::prost::alloc::string::String,
+    /// See `CreateVolumeRequest.restore_bytes`.
     #[prost(uint64, tag = "3")]
     pub restore_bytes: u64,
-    /// the backup is bad: the volume stays awake, and its next order names another
+    /// Abandons the attempt because the backup is bad. The volume keeps its data, and its next order names a different
+    /// backup.
     #[prost(bool, tag = "4")]
     pub abandon: bool,
 }
@@ -2912,12 +3025,12 @@ pub struct SleepVolumeRequest {
 #[repr(i32)]
 pub enum NodeState {
     Unspecified = 0,
-    /// no cluster yet: waiting for `cairn cluster init`
+    /// The engine has no cluster yet, and is waiting for `cairn cluster init` or JoinCluster.
     Uninitialised = 1,
-    /// reading its disks
+    /// The engine is recovering its state from its disks.
     Recovering = 2,
     Ready = 3,
-    /// handing over before it stops
+    /// The engine is handing over its work before shutting down.
     Draining = 4,
 }
 impl NodeState {
@@ -2951,16 +3064,16 @@ impl NodeState {
 #[repr(i32)]
 pub enum DiskCondition {
     Unspecified = 0,
-    /// formatted, and in no cluster yet
+    /// Formatted, but not yet part of a cluster.
     Unclaimed = 1,
-    /// it replays its log
+    /// The disk is replaying its log.
     Recovering = 2,
     Ok = 3,
-    /// it serves, and is above the warning threshold
+    /// Serving I/O, with usage above the warning threshold.
     FillingUp = 4,
-    /// it serves, and is above the alarm threshold
+    /// Serving I/O, with usage above the alarm threshold.
     NearlyFull = 5,
-    /// it serves, but refuses writes that need space
+    /// Serving I/O, but rejecting writes that need space.
     Full = 6,
     Unresponsive = 7,
     Failed = 8,
@@ -3004,18 +3117,19 @@ impl DiskCondition {
 #[repr(i32)]
 pub enum DiskSymptom {
     Unspecified = 0,
-    /// its file was deleted or replaced
+    /// The backing file was deleted or replaced.
     Unlinked = 1,
-    /// many, or new ones again and again
+    /// The disk has many bad blocks, or keeps developing new ones.
     BadBlocks = 2,
-    /// The bits of an NVMe drive's critical warning.
+    /// NVMe critical warning: spare capacity is low.
     SpareLow = 3,
+    /// NVMe critical warning: reliability is degraded.
     Unreliable = 4,
+    /// NVMe critical warning: the media is read-only.
     ReadOnly = 5,
+    /// NVMe critical warning: power loss protection has failed.
     PowerLossProtection = 6,
-    /// Found by a scrub.
-    ///
-    /// a structure that a start reads cannot be repaired
+    /// A scrub found unrepairable corruption in a structure that is read at startup.
     Unstartable = 7,
 }
 impl DiskSymptom {
@@ -3054,12 +3168,12 @@ impl DiskSymptom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ScrubAction {
-    /// only say how far it is
+    /// Only reports progress.
     Unspecified = 0,
-    /// replaces a periodic pass; a requested one goes on at the new rate
+    /// Starts a pass, replacing a periodic one. A pass that was already requested continues at the new rate.
     Begin = 1,
     Stop = 2,
-    /// also reads the unused space; earlier releases refuse it
+    /// Starts a pass that also reads unused space. Earlier releases reject this action.
     BeginSurface = 3,
 }
 impl ScrubAction {
@@ -3086,14 +3200,14 @@ impl ScrubAction {
         }
     }
 }
-/// Who takes a step.
+/// The initiator of an operation.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Actor {
-    /// a user
+    /// A user.
     Unspecified = 0,
-    /// a backup or a copy, which no tenant's quota refuses
+    /// A Cairn backup or copy, which is exempt from tenant quotas.
     Cairn = 1,
 }
 impl Actor {
@@ -3121,11 +3235,11 @@ impl Actor {
 #[repr(i32)]
 pub enum VolumeState {
     Unspecified = 0,
-    /// some replica is not made yet
+    /// Fewer than a quorum of the replicas have been created.
     Creating = 1,
-    /// all replicas made
+    /// A quorum of the replicas has been created. `Volume.health` shows availability.
     Ready = 2,
-    /// some replica is not dropped yet
+    /// Some replicas have yet to be removed.
     Deleting = 3,
 }
 impl VolumeState {
@@ -3158,9 +3272,9 @@ impl VolumeState {
 pub enum OpenStage {
     Unspecified = 0,
     Ask = 1,
-    /// everybody allowed it
+    /// All engines have granted the request.
     Claim = 2,
-    /// the first frame of the opening is durable
+    /// The first frame written after opening the disk is durable.
     Written = 3,
 }
 impl OpenStage {
@@ -3193,11 +3307,11 @@ impl OpenStage {
 pub enum OpenVerdict {
     Unspecified = 0,
     Granted = 1,
-    /// another process asks for it, too: ask again
+    /// Another process is also requesting the disk. Retry.
     Wait = 2,
-    /// another process has it open
+    /// Another process has the disk open.
     Elsewhere = 3,
-    /// there was a later opening that the disk knows nothing of
+    /// The disk is stale: it has no record of a later opening.
     Forgotten = 4,
 }
 impl OpenVerdict {
@@ -3231,10 +3345,10 @@ impl OpenVerdict {
 #[repr(i32)]
 pub enum SnapshotState {
     Unspecified = 0,
-    /// asked for, not made yet
+    /// Requested, but not yet taken.
     Creating = 1,
     Ready = 2,
-    /// not gone yet
+    /// Deletion is in progress.
     Deleting = 3,
 }
 impl SnapshotState {
@@ -3261,15 +3375,17 @@ impl SnapshotState {
         }
     }
 }
-/// Whether a filesystem that the CSI driver has mounted is frozen for a snapshot.
+/// Whether to freeze a filesystem mounted by the CSI driver while taking a snapshot.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Freeze {
-    /// if possible
+    /// Freezes the filesystem if possible.
     Unspecified = 0,
     Never = 1,
-    /// no snapshot is begun otherwise; a freeze can still expire, so check `frozen` in the reply
+    /// Fails with FAILED_PRECONDITION, without starting a snapshot, if the filesystem cannot be frozen. CreateSnapshot
+    /// fails with ABORTED while another call is taking the same snapshot. A freeze can still expire, so check
+    /// `Snapshot.frozen` in the reply.
     Required = 2,
 }
 impl Freeze {
@@ -3294,17 +3410,17 @@ impl Freeze {
         }
     }
 }
-/// Internal: what the engine that makes snapshots together asks of those whose replicas lead the volumes.
+/// Internal: a step that the coordinator of a group snapshot requests from each volume's leader.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum HoldStep {
     Unspecified = 0,
-    /// hold the volume's writes back, for two seconds at most
+    /// Quiesces the volume's writes for at most two seconds.
     Begin = 1,
-    /// make the snapshot, if they were held ever since
+    /// Takes the snapshot, provided that writes have stayed quiesced.
     Take = 2,
-    /// let them go on
+    /// Resumes writes.
     End = 3,
 }
 impl HoldStep {
@@ -3422,7 +3538,7 @@ pub mod control_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// This engine: identity, addresses, disks, and its place in the meta group.
+        /// Returns this engine's identity, addresses, disks and meta group membership.
         pub async fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
@@ -3444,7 +3560,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this engine a member of a new cluster. Repeating it with the same request succeeds.
+        /// Makes this engine a member of a new cluster. Idempotent.
         pub async fn init_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::InitClusterRequest>,
@@ -3469,7 +3585,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "InitCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this engine a member of a cluster that runs, also after it was retired. Repeating it succeeds.
+        /// Adds this engine to a running cluster, even if the node was retired. Idempotent.
         pub async fn join_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinClusterRequest>,
@@ -3494,7 +3610,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "JoinCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// The cluster as the catalogue and the engines see it now.
+        /// Returns the cluster's status, from the catalogue and the engines' live state.
         pub async fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
@@ -3516,7 +3632,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// The whole catalogue, for engines outside the meta group and for support.
+        /// Returns the entire catalogue, for engines outside the meta group and for troubleshooting.
         pub async fn get_catalogue(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCatalogueRequest>,
@@ -3538,7 +3654,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetCatalogue"));
             self.inner.unary(req, path, codec).await
         }
-        /// For engines: what has changed in the meta leader's catalogue since a revision, or all of it, in pieces.
+        /// Internal: streams the changes to the meta leader's catalogue since a revision, or the entire catalogue.
         pub async fn watch_catalogue(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchCatalogueRequest>,
@@ -3563,6 +3679,12 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchCatalogue"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
+        /// serve I/O, then returns its current state. Idempotent by name.
+        ///
+        /// Fails with ALREADY_EXISTS if a different volume has the name, FAILED_PRECONDITION if the replicas cannot be placed
+        /// or would exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota would be exceeded. Cloning a standby fails
+        /// with UNAVAILABLE while a sync cycle is being applied.
         pub async fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
@@ -3584,6 +3706,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists volumes with their live state.
         pub async fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
@@ -3608,7 +3731,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListVolumes"));
             self.inner.unary(req, path, codec).await
         }
-        /// The volumes that may have changed since an earlier call. A change of replicas shows after about a second. Needs a meta leader.
+        /// Returns the volumes that may have changed since an earlier call. Replica changes appear after about a second.
+        /// Requires a meta leader.
         pub async fn watch_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchVolumesRequest>,
@@ -3633,6 +3757,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchVolumes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a volume with its live state.
         pub async fn get_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
@@ -3654,6 +3779,10 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a volume, or moves the volume to the recycle bin if a retention period applies. Waits up to 5 seconds for
+        /// the replicas to be removed. A retry after completion fails with NOT_FOUND. Fails with FAILED_PRECONDITION if the
+        /// request needs `force` (reason NEEDS_FORCE, except for a shared or exported volume) or a choice about snapshots
+        /// (HAS_SNAPSHOTS).
         pub async fn delete_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteVolumeRequest>,
@@ -3678,7 +3807,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DeleteVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a volume larger, and returns at once; its own group follows (Volume.served_bytes). Repeating it succeeds.
+        /// Expands a volume asynchronously; `Volume.served_bytes` shows when the new size is in effect. Idempotent. Fails with
+        /// FAILED_PRECONDITION if the volume would shrink or exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota
+        /// would be exceeded.
         pub async fn resize_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ResizeVolumeRequest>,
@@ -3700,7 +3831,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ResizeVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes what a volume may be asked for; what is absent stays as it is.
+        /// Changes a volume's I/O limits. Absent fields are left unchanged. Idempotent.
         pub async fn limit_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::LimitVolumeRequest>,
@@ -3722,8 +3853,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "LimitVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes how many replicas a volume has, and returns at once: they are made, filled and dropped while the volume is used. Repeating
-        /// it succeeds.
+        /// Changes a volume's replica count. Replicas are added or removed in the background, while the volume stays online.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume has no quorum or new replicas cannot be placed.
         pub async fn set_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SetReplicasRequest>,
@@ -3745,9 +3876,12 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SetReplicas"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a volume to a client that names itself, and fences whoever had it: all older connections of this client end before the
-        /// reply, at every engine. Repeating it succeeds. Waits for nothing: a volume that another living client has is refused with
-        /// FAILED_PRECONDITION, which names it.
+        /// Attaches a volume to a named client and fences the previous holder. All older connections of this client are
+        /// closed, on every engine, before the reply. Idempotent.
+        ///
+        /// Fails immediately with FAILED_PRECONDITION, naming the holder, if another live client has the volume attached. The
+        /// same code is returned if this client holds a later generation, which the metadata key `cairn-held-generation` then
+        /// contains.
         pub async fn attach_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
@@ -3769,8 +3903,10 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "AttachVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Attaches a volume to one of two clients that share it, for a live migration. The first one writes. The second reads, and takes the
-        /// volume over with its first write. With `instead_of` equal to `generation`, a former writer becomes the successor again.
+        /// Attaches a volume to one of two clients that share it for a live migration. The first client is the writer. The
+        /// second, the successor, can read, and takes over with its first write. A former writer becomes the successor again
+        /// by setting `instead_of` equal to `generation`. Idempotent. Fails with INVALID_ARGUMENT if `force` is set, and
+        /// FAILED_PRECONDITION if a live client has an exclusive attachment.
         pub async fn share_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
@@ -3792,7 +3928,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ShareVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates, replaces or ends a volume's iSCSI export. Repeating it succeeds.
+        /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
+        /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         pub async fn export_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
@@ -3814,7 +3951,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ExportVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: makes a client of a shared volume its writer, or an engine the one that serves an iSCSI export.
+        /// Internal: makes a client the writer of a shared volume, or an engine the server of an iSCSI export.
         pub async fn take_over(
             &mut self,
             request: impl tonic::IntoRequest<super::TakeOverRequest>,
@@ -3836,7 +3973,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "TakeOver"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: this engine's iSCSI listener, and whether it serves a volume.
+        /// Internal: returns this engine's iSCSI address, and whether this engine serves a volume.
         pub async fn get_portal(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPortalRequest>,
@@ -3858,7 +3995,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetPortal"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an iSCSI session that has logged in at another engine. The first message describes the login.
+        /// Internal: tunnels an iSCSI session that logged in at another engine. The first message describes the login.
         pub async fn forward_iscsi(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::NbdBytes>,
@@ -3883,7 +4020,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ForwardIscsi"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Raises the attachment's epoch, so that whoever writes now is fenced.
+        /// Detaches a volume and raises the attachment epoch, which fences the current writer. Idempotent if `client` is set.
+        /// A request with neither `client` nor `force` fails with FAILED_PRECONDITION if the holder is alive or the volume is
+        /// shared.
         pub async fn detach_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DetachVolumeRequest>,
@@ -3908,8 +4047,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DetachVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// An NBD connection to this engine, from the greeting on, for who cannot reach its NBD listeners. It needs a certificate, or the engine's own
-        /// machine.
+        /// Tunnels an NBD connection, starting with the handshake, for clients that cannot reach this engine's NBD listeners.
+        /// Fails with PERMISSION_DENIED unless the caller has a certificate, uses the control socket, or connects over
+        /// loopback to an engine whose NBD network listener does not require TLS.
         pub async fn open_nbd(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::NbdBytes>,
@@ -3934,8 +4074,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "OpenNbd"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Brings blocks into a volume that was created with `source_backup`. Each request gets one reply. The call ends with UNAVAILABLE when the
-        /// volume's leader changes, or after 15 seconds without a request; whatever had no reply may be sent again.
+        /// Writes backup data into a volume created with `source_backup`. Each request gets one reply, and unanswered requests
+        /// are safe to resend. The stream ends with UNAVAILABLE when the volume's leader changes or after 15 seconds without a
+        /// request, and with RESOURCE_EXHAUSTED if the pool is full.
         pub async fn restore_volume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RestoreRequest>,
@@ -3960,8 +4101,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RestoreVolume"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Wraps an encrypted volume's data key under the current version of its master key, or of another one. Done already
-        /// succeeds. I/O goes on.
+        /// Rewraps a volume's data key with the current version of the same or another master key, without interrupting I/O.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume is not encrypted, or the key service fails or rejects the
+        /// key (KEY_REFUSED).
         pub async fn rewrap_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RewrapVolumeRequest>,
@@ -3986,7 +4128,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RewrapVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// The key services as this engine reaches them, and which versions of master keys volumes depend on.
+        /// Returns this engine's view of the key services, and the master key versions that volumes depend on.
         pub async fn get_key_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetKeyStatusRequest>,
@@ -4008,7 +4150,11 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetKeyStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a snapshot of a volume: everything that was acknowledged before the request is in it.
+        /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
+        /// returned snapshot may still be CREATING. Idempotent by name.
+        ///
+        /// Fails with FAILED_PRECONDITION if the volume is archived or being restored, RESOURCE_EXHAUSTED if a quota would be
+        /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
         pub async fn create_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
@@ -4030,8 +4176,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateSnapshot"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a snapshot of each of several volumes, all at one instant and all or none: of two writes, one of which began after the
-        /// other was acknowledged, they never hold the later one alone. Writes are held back for a moment.
+        /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
+        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
+        /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
         pub async fn create_snapshots_together(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotsTogetherRequest>,
@@ -4106,7 +4253,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetSnapshot"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a snapshot; gone already is gone.
+        /// Deletes a snapshot, or moves the snapshot to the recycle bin if a retention period applies. Waits up to 10 seconds
+        /// for the deletion. A retry after completion fails with NOT_FOUND.
         pub async fn delete_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteSnapshotRequest>,
@@ -4131,7 +4279,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DeleteSnapshot"));
             self.inner.unary(req, path, codec).await
         }
-        /// As DeleteVolume, but fails unless the volume goes to the bin. An encrypted volume keeps its key there.
+        /// Works like DeleteVolume, but always uses the recycle bin, where an encrypted volume keeps its key. Fails with
+        /// FAILED_PRECONDITION while the volume is being created, restored or deleted.
         pub async fn bin_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteVolumeRequest>,
@@ -4156,6 +4305,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "BinVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the volumes and snapshots in the recycle bin.
         pub async fn list_bin(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBinRequest>,
@@ -4177,7 +4327,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListBin"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes these entries for good, and returns those that were still there.
+        /// Permanently deletes the given recycle bin entries, and returns those that still existed. Idempotent.
         pub async fn empty_bin(
             &mut self,
             request: impl tonic::IntoRequest<super::BinEntries>,
@@ -4199,6 +4349,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "EmptyBin"));
             self.inner.unary(req, path, codec).await
         }
+        /// Recovers a volume or snapshot from the recycle bin. Idempotent. Fails with NOT_FOUND if the entry is gone, and
+        /// ALREADY_EXISTS if the name is taken.
         pub async fn undelete(
             &mut self,
             request: impl tonic::IntoRequest<super::UndeleteRequest>,
@@ -4220,7 +4372,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "Undelete"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets a volume's time in the bin, and whether it has recovery points.
+        /// Sets a volume's recycle bin retention, recovery point setting and PVC manifest. Idempotent.
         pub async fn protect_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ProtectVolumeRequest>,
@@ -4242,6 +4394,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ProtectVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists a volume's recovery points, which are automatic, short-lived snapshots. Fails with UNAVAILABLE if the volume
+        /// has no leader.
         pub async fn list_points(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
@@ -4266,7 +4420,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListPoints"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes a recovery point before a pod starts, if the volume has them.
+        /// Takes a recovery point before a pod starts. Succeeds without taking one if recovery points are disabled or space is
+        /// short. Idempotent per pod.
         pub async fn create_point(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePointRequest>,
@@ -4291,7 +4446,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "CreatePoint"));
             self.inner.unary(req, path, codec).await
         }
-        /// Turns the recovery point of this name into a snapshot of the same name.
+        /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
+        /// is gone, and UNAVAILABLE if the conversion has not finished yet.
         pub async fn keep_point(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
@@ -4313,7 +4469,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "KeepPoint"));
             self.inner.unary(req, path, codec).await
         }
-        /// What a revert would change, one page at a time.
+        /// Calculates how much data a revert would change, one page per call. Read-only. Fails with NOT_FOUND if no snapshot
+        /// or recovery point matches, and UNAVAILABLE if the volume has no leader.
         pub async fn plan_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanRevertRequest>,
@@ -4335,7 +4492,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanRevert"));
             self.inner.unary(req, path, codec).await
         }
-        /// Begins a revert. Repeated with the same undo_snapshot, it only reports the progress.
+        /// Starts reverting a volume to a snapshot. A retry with the same `undo_snapshot` only reports progress, but fails
+        /// with ALREADY_EXISTS if the revert has finished and the volume has been attached since. A new revert fails with
+        /// FAILED_PRECONDITION if the volume is in use, the target is not ready, or a disk lacks space.
         pub async fn revert_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RevertVolumeRequest>,
@@ -4357,7 +4516,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RevertVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// The progress of the revert with this undo snapshot. ABORTED if there is none, or it was cancelled.
+        /// Returns the progress of the revert with the named undo snapshot. Fails with ABORTED if there is no such revert, or
+        /// the revert was cancelled.
         pub async fn get_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSnapshotRequest>,
@@ -4379,7 +4539,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRevert"));
             self.inner.unary(req, path, codec).await
         }
-        /// Has a revert in progress restore the content that it began with.
+        /// Cancels a running revert and restores the content from before the revert. Fails with FAILED_PRECONDITION if no
+        /// revert is running, as on a retry after the cancellation has finished.
         pub async fn cancel_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelRevertRequest>,
@@ -4404,8 +4565,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "CancelRevert"));
             self.inner.unary(req, path, codec).await
         }
-        /// The blocks that changed from one snapshot of a volume to a later one, or all that a snapshot holds, in order. Any engine
-        /// answers. A stream that breaks off may be asked for again from its last next_byte on, of any engine.
+        /// Streams, in offset order, the extents that changed between two snapshots of a volume, or all extents of one
+        /// snapshot. An interrupted stream can be resumed on any engine from the last `next_byte`. Fails with
+        /// FAILED_PRECONDITION if a snapshot is not ready, and INVALID_ARGUMENT if `from` is newer than `to`.
         pub async fn diff_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::DiffSnapshotsRequest>,
@@ -4430,7 +4592,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DiffSnapshots"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Internal: holds a volume's writes back, or makes a snapshot while they are, on the engine whose replica leads it.
+        /// Internal: asks a volume's leader to quiesce writes, take a snapshot while quiesced, or resume writes.
         pub async fn hold_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::HoldVolumeRequest>,
@@ -4455,7 +4617,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "HoldVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw succeeds only if the freeze has lasted until then.
+        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw fails with FAILED_PRECONDITION unless the
+        /// freeze was still in effect.
         pub async fn freeze_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::FreezeVolumeRequest>,
@@ -4480,7 +4643,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "FreezeVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: the engine whose replica leads a volume reports that it has made or deleted a snapshot.
+        /// Internal: reports that a volume's leader has created or deleted a snapshot.
         pub async fn report_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportSnapshotRequest>,
@@ -4505,7 +4668,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportSnapshot"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine reports that its replica of a clone needs what that was made of no more.
+        /// Internal: reports that a replica of a clone no longer depends on the clone's source.
         pub async fn report_whole(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportWholeRequest>,
@@ -4530,7 +4693,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportWhole"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a disk up for another one, and returns at once; repeating it succeeds and says how far it is.
+        /// Starts replacing a disk with another in the background. Idempotent: a retry reports progress. Fails with
+        /// FAILED_PRECONDITION if the new disk is offline, in another pool or short of space, or an affected volume has no
+        /// quorum.
         pub async fn replace_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceDiskRequest>,
@@ -4552,7 +4717,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReplaceDisk"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives up all disks of a node that is gone for good, and returns at once: replicas are made anew on other nodes.
+        /// Declares all disks of a permanently failed node lost. Their replicas are rebuilt on other nodes in the background.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the node still responds.
         pub async fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
@@ -4577,7 +4743,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Moves all replicas off a disk and takes it out of the cluster for good. Returns at once; repeating it says how far it is.
+        /// Starts evacuating a disk in the background, and then removes the disk permanently. Idempotent: a retry reports
+        /// progress. Fails with FAILED_PRECONDITION if the replicas cannot be moved.
         pub async fn remove_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveDiskRequest>,
@@ -4599,7 +4766,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveDisk"));
             self.inner.unary(req, path, codec).await
         }
-        /// How far a disk's replacement is.
+        /// Returns the progress of a disk replacement. Fails with NOT_FOUND if the disk has no replacement.
         pub async fn get_replacement(
             &mut self,
             request: impl tonic::IntoRequest<super::GetReplacementRequest>,
@@ -4621,7 +4788,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetReplacement"));
             self.inner.unary(req, path, codec).await
         }
-        /// Who is silent by the vote of the engines that watch it, who may be away, and what waits. The meta leader answers from memory and asks nobody.
+        /// Returns which nodes their watchers have voted unreachable, which have drain approval, and which volumes are
+        /// blocked. The meta leader answers from memory, without polling the nodes.
         pub async fn get_health(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHealthRequest>,
@@ -4643,8 +4811,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetHealth"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks for a node's permit to be away, and returns at once: ask again until it is granted. Asking begins what has to happen first, and renews
-        /// a permit that is there. Permits never add up to the loss of a majority, whoever holds them.
+        /// Requests approval to take a node offline, without waiting: repeat the call until `Drain.granted` is set. The call
+        /// starts the necessary preparations and renews an existing approval. The approvals of all holders combined never
+        /// break a quorum. Fails with FAILED_PRECONDITION if `retire` is unset and the same holder is retiring the node.
         pub async fn drain_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainNodeRequest>,
@@ -4666,7 +4835,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DrainNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a permit back, or withdraws the request for one. Without one there is nothing to do.
+        /// Releases a drain approval or withdraws a pending request. Idempotent: succeeds if there is neither.
         pub async fn return_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ReturnNodeRequest>,
@@ -4691,7 +4860,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReturnNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says in which zone and rack a node is. What its engine's configuration says goes before that.
+        /// Sets a node's zone and rack. The configuration of the node's engine takes precedence. Idempotent.
         pub async fn locate_node(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateNodeRequest>,
@@ -4716,7 +4885,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "LocateNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Limits, pauses or resumes the rebuilds of the whole cluster; what is absent stays as it is.
+        /// Throttles, pauses or resumes rebuilds cluster-wide. Absent fields are left unchanged. Idempotent.
         pub async fn set_rebuilds(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRebuildsRequest>,
@@ -4741,7 +4910,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SetRebuilds"));
             self.inner.unary(req, path, codec).await
         }
-        /// Moves a volume to another pool, or one of its replicas to another node, while it is used; returns at once.
+        /// Starts an online move of a volume to another pool, or of one replica to another node, and returns without waiting.
+        /// Idempotent if the destination is named. Fails with FAILED_PRECONDITION if the replicas cannot be placed.
         pub async fn move_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveVolumeRequest>,
@@ -4763,7 +4933,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "MoveVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes a volume's settings and labels, all or none; what is absent stays as it is.
+        /// Changes a volume's settings and labels atomically. Absent fields are left unchanged. Idempotent. Fails with
+        /// INVALID_ARGUMENT for a setting that cannot change in place.
         pub async fn update_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateVolumeRequest>,
@@ -4785,7 +4956,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "UpdateVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Why a volume's replicas are where they are, and what it waits for.
+        /// Explains a volume's replica placement and pending work. Works without a quorum.
         pub async fn explain_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainVolumeRequest>,
@@ -4807,7 +4978,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ExplainVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// What would stop without some nodes, by the rule that grants permits. Changes nothing. Like ExplainVolume, it needs no majority.
+        /// Predicts which volumes would stop without the given nodes, using the rule for drain approvals. Read-only. Works
+        /// without a quorum. Fails with NOT_FOUND for an unknown node, zone or rack.
         pub async fn what_if(
             &mut self,
             request: impl tonic::IntoRequest<super::WhatIfRequest>,
@@ -4829,7 +5001,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "WhatIf"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lets a volume that has lost its quorum for good go on from one replica. Acknowledged writes may be lost.
+        /// Recovers a volume from one replica after a permanent loss of quorum. Acknowledged writes may be lost. A retry
+        /// completes an interrupted salvage. Fails with FAILED_PRECONDITION if the volume is not eligible, and ABORTED if
+        /// another request is salvaging or deleting the volume.
         pub async fn salvage_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageVolumeRequest>,
@@ -4851,7 +5025,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Founds the meta group again, from what the remaining engines know. It needs no majority, and is refused while there is one.
+        /// Recreates the meta group from the state of the surviving engines. A retry completes an interrupted salvage. Needs
+        /// no quorum, and fails with FAILED_PRECONDITION while the meta group has one.
         pub async fn salvage_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageClusterRequest>,
@@ -4873,7 +5048,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// Between engines: this engine's own copy of the catalogue, and its replicas.
+        /// Internal: returns this engine's local copy of the catalogue and its replicas, for a salvage.
         pub async fn get_remains(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRemainsRequest>,
@@ -4898,7 +5073,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRemains"));
             self.inner.unary(req, path, codec).await
         }
-        /// Between engines: a replica here is to go on alone.
+        /// Internal: makes a local replica the only member of its group.
         pub async fn salvage_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageReplicaRequest>,
@@ -4923,7 +5098,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageReplica"));
             self.inner.unary(req, path, codec).await
         }
-        /// What each engine that answers has measured lately. It needs no majority.
+        /// Returns recent metrics from every reachable engine. Works without a quorum.
         pub async fn get_activity(
             &mut self,
             request: impl tonic::IntoRequest<super::GetActivityRequest>,
@@ -4945,7 +5120,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetActivity"));
             self.inner.unary(req, path, codec).await
         }
-        /// The newest lines of the audit logs of all engines that answer. It needs no majority.
+        /// Returns the newest audit log entries of every reachable engine. Works without a quorum.
         pub async fn list_changes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListChangesRequest>,
@@ -4970,7 +5145,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListChanges"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine tells the meta leader which of the nodes that it watches are silent.
+        /// Internal: tells the meta leader which of the nodes that the caller watches are unreachable.
         pub async fn report_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportSilenceRequest>,
@@ -4995,7 +5170,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportSilence"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: whether an engine is there. It asks no disk.
+        /// Internal: checks that an engine is alive, without accessing a disk.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
@@ -5017,7 +5192,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "Ping"));
             self.inner.unary(req, path, codec).await
         }
-        /// The block devices of this engine's machine, and whether each may become a disk of it.
+        /// Lists a node's block devices, and whether each can be added as a disk.
         pub async fn list_devices(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDevicesRequest>,
@@ -5042,8 +5217,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListDevices"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a device a disk of this engine, for good and without a restart. One that holds anything is refused; one that is the engine's
-        /// disk already is what was asked for.
+        /// Adds a device or file to a node as a disk. The change is persistent and needs no restart. Idempotent. Fails with
+        /// FAILED_PRECONDITION if the device is in use or contains other data, and ALREADY_EXISTS if the disk is in another
+        /// pool and `change_pool` is unset.
         pub async fn add_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::AddDiskRequest>,
@@ -5065,7 +5241,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "AddDisk"));
             self.inner.unary(req, path, codec).await
         }
-        /// What each pool has, and how large a volume it could take now.
+        /// Returns each pool's capacity and usage, and the largest volume that currently fits.
         pub async fn list_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolsRequest>,
@@ -5087,7 +5263,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListPools"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads a disk through for damage, ends that, or only says how far it is. Asking for what goes on already succeeds.
+        /// Starts, stops or queries a scrub, which reads a disk to detect corruption. Starting a scrub that is already running
+        /// succeeds. Fails with FAILED_PRECONDITION if the disk is not in service, and UNAVAILABLE if its engine is
+        /// unreachable.
         pub async fn scrub_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubDiskRequest>,
@@ -5109,7 +5287,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ScrubDisk"));
             self.inner.unary(req, path, codec).await
         }
-        /// Offers a volume's replicas data for their lost blocks. Each takes what matches the checksums that it has stored.
+        /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
+        /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         pub async fn repair_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RepairVolumeRequest>,
@@ -5134,7 +5313,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RepairVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// What a volume's leader lists, also of a deleted volume whose snapshots were kept. UNAVAILABLE without a leader.
+        /// Returns the lost blocks listed by a volume's leader, even for a deleted volume whose snapshots were kept. Fails
+        /// with UNAVAILABLE if the volume has no leader.
         pub async fn get_lost_blocks(
             &mut self,
             request: impl tonic::IntoRequest<super::GetLostBlocksRequest>,
@@ -5159,7 +5339,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetLostBlocks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes blocks lost that a backup lacks, in a volume that is being restored from it or is the standby of a copy.
+        /// Marks blocks that are missing from a backup as lost, in a standby or in a volume being restored from that backup.
+        /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         pub async fn mark_lost(
             &mut self,
             request: impl tonic::IntoRequest<super::MarkLostRequest>,
@@ -5181,7 +5362,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "MarkLost"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
+        /// Internal: tells a volume's leader that a former replica, the donor, can supply blocks. The offer is repeated for as
+        /// long as the donor is kept.
         pub async fn offer_donor(
             &mut self,
             request: impl tonic::IntoRequest<super::OfferDonorRequest>,
@@ -5206,7 +5388,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "OfferDonor"));
             self.inner.unary(req, path, codec).await
         }
-        /// A token with which somebody gets a certificate, once. The engine needs the authority's key.
+        /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
+        /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
         pub async fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
@@ -5228,7 +5411,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateJoinToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// The replicas that this engine holds itself, with their Raft state.
+        /// Internal: lists this engine's replicas with their Raft state.
         pub async fn list_local_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::ListLocalReplicasRequest>,
@@ -5255,7 +5438,7 @@ pub mod control_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine reports to the meta leader that it has made a replica.
+        /// Internal: tells the meta leader that a replica was created or removed.
         pub async fn report_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportReplicaRequest>,
@@ -5280,7 +5463,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportReplica"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine reports how far a replica is that takes another's place.
+        /// Internal: reports the progress of a replica that replaces another.
         pub async fn advance_swap(
             &mut self,
             request: impl tonic::IntoRequest<super::AdvanceSwapRequest>,
@@ -5305,7 +5488,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "AdvanceSwap"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine asks every other one whether it may open a disk, and tells them when it has.
+        /// Internal: requests permission to open a disk, or announces that the disk is open. Sent to every other engine.
         pub async fn open_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenDiskRequest>,
@@ -5327,7 +5510,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "OpenDisk"));
             self.inner.unary(req, path, codec).await
         }
-        /// Internal: an engine reports its addresses and disks to the meta leader when it starts.
+        /// Internal: reports a starting engine's addresses and disks to the meta leader.
         pub async fn register_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterNodeRequest>,
@@ -5352,7 +5535,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RegisterNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes a volume's terms. They count for the tenant's quota, but are never refused for it.
+        /// Changes a volume's tenant and its placement and tiering policies. The volume counts towards the tenant's quota, but
+        /// the quota never rejects this call. Idempotent.
         pub async fn set_terms(
             &mut self,
             request: impl tonic::IntoRequest<super::SetTermsRequest>,
@@ -5374,7 +5558,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SetTerms"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces a tenant's quota, or removes it. What exceeds it stays.
+        /// Replaces or removes a tenant's quota. Existing resources above the quota are kept. Idempotent.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
@@ -5396,6 +5580,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SetQuota"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists tenants with their quotas and current usage.
         pub async fn list_tenants(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTenantsRequest>,
@@ -5420,7 +5605,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListTenants"));
             self.inner.unary(req, path, codec).await
         }
-        /// Workers say what the volumes' backups take in one repository.
+        /// Records the space that volumes' backups use in one repository. Called by workers. Idempotent.
         pub async fn report_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportBackupsRequest>,
@@ -5445,6 +5630,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportBackups"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns one page of a month's metered usage.
         pub async fn get_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageRequest>,
@@ -5466,7 +5652,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetUsage"));
             self.inner.unary(req, path, codec).await
         }
-        /// Between engines: this engine's counters of its clients' requests.
+        /// Internal: returns this engine's client I/O counters.
         pub async fn get_traffic(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTrafficRequest>,
@@ -5488,7 +5674,9 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetTraffic"));
             self.inner.unary(req, path, codec).await
         }
-        /// Which volumes a worker is to put to sleep, and which of its backups are no longer needed.
+        /// Returns the volumes that a worker should archive, and the archive backups that are obsolete. Read-only. A request
+        /// that names a volume fails with FAILED_PRECONDITION if the volume is attached or otherwise ineligible, and
+        /// UNAVAILABLE if any engine is unreachable.
         pub async fn plan_sleep(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanSleepRequest>,
@@ -5510,7 +5698,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanSleep"));
             self.inner.unary(req, path, codec).await
         }
-        /// Drops a volume's data in favour of a verified backup. ABORTED if it was used since the plan.
+        /// Archives a volume: discards its data in favour of a verified backup. Idempotent unless `abandon` is set. Fails with
+        /// ABORTED if the volume was used since PlanSleep, or FAILED_PRECONDITION if the volume is still attached.
         pub async fn sleep_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::SleepVolumeRequest>,
@@ -5532,7 +5721,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "SleepVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lets workers restore a sleeping volume. Attaching or opening it does the same.
+        /// Recalls an archived volume, which workers then restore. Attaching or opening the volume has the same effect.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume's disks lack space.
         pub async fn wake_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
@@ -5569,12 +5759,12 @@ pub mod control_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
     #[async_trait]
     pub trait Control: std::marker::Send + std::marker::Sync + 'static {
-        /// This engine: identity, addresses, disks, and its place in the meta group.
+        /// Returns this engine's identity, addresses, disks and meta group membership.
         async fn get_node(
             &self,
             request: tonic::Request<super::GetNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeInfo>, tonic::Status>;
-        /// Makes this engine a member of a new cluster. Repeating it with the same request succeeds.
+        /// Makes this engine a member of a new cluster. Idempotent.
         async fn init_cluster(
             &self,
             request: tonic::Request<super::InitClusterRequest>,
@@ -5582,7 +5772,7 @@ pub mod control_server {
             tonic::Response<super::InitClusterReply>,
             tonic::Status,
         >;
-        /// Makes this engine a member of a cluster that runs, also after it was retired. Repeating it succeeds.
+        /// Adds this engine to a running cluster, even if the node was retired. Idempotent.
         async fn join_cluster(
             &self,
             request: tonic::Request<super::JoinClusterRequest>,
@@ -5590,12 +5780,12 @@ pub mod control_server {
             tonic::Response<super::JoinClusterReply>,
             tonic::Status,
         >;
-        /// The cluster as the catalogue and the engines see it now.
+        /// Returns the cluster's status, from the catalogue and the engines' live state.
         async fn get_cluster(
             &self,
             request: tonic::Request<super::GetClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterStatus>, tonic::Status>;
-        /// The whole catalogue, for engines outside the meta group and for support.
+        /// Returns the entire catalogue, for engines outside the meta group and for troubleshooting.
         async fn get_catalogue(
             &self,
             request: tonic::Request<super::GetCatalogueRequest>,
@@ -5606,7 +5796,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// For engines: what has changed in the meta leader's catalogue since a revision, or all of it, in pieces.
+        /// Internal: streams the changes to the meta leader's catalogue since a revision, or the entire catalogue.
         async fn watch_catalogue(
             &self,
             request: tonic::Request<super::WatchCatalogueRequest>,
@@ -5614,10 +5804,17 @@ pub mod control_server {
             tonic::Response<Self::WatchCatalogueStream>,
             tonic::Status,
         >;
+        /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
+        /// serve I/O, then returns its current state. Idempotent by name.
+        ///
+        /// Fails with ALREADY_EXISTS if a different volume has the name, FAILED_PRECONDITION if the replicas cannot be placed
+        /// or would exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota would be exceeded. Cloning a standby fails
+        /// with UNAVAILABLE while a sync cycle is being applied.
         async fn create_volume(
             &self,
             request: tonic::Request<super::CreateVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Lists volumes with their live state.
         async fn list_volumes(
             &self,
             request: tonic::Request<super::ListVolumesRequest>,
@@ -5625,7 +5822,8 @@ pub mod control_server {
             tonic::Response<super::ListVolumesReply>,
             tonic::Status,
         >;
-        /// The volumes that may have changed since an earlier call. A change of replicas shows after about a second. Needs a meta leader.
+        /// Returns the volumes that may have changed since an earlier call. Replica changes appear after about a second.
+        /// Requires a meta leader.
         async fn watch_volumes(
             &self,
             request: tonic::Request<super::WatchVolumesRequest>,
@@ -5633,10 +5831,15 @@ pub mod control_server {
             tonic::Response<super::WatchVolumesReply>,
             tonic::Status,
         >;
+        /// Returns a volume with its live state.
         async fn get_volume(
             &self,
             request: tonic::Request<super::GetVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Deletes a volume, or moves the volume to the recycle bin if a retention period applies. Waits up to 5 seconds for
+        /// the replicas to be removed. A retry after completion fails with NOT_FOUND. Fails with FAILED_PRECONDITION if the
+        /// request needs `force` (reason NEEDS_FORCE, except for a shared or exported volume) or a choice about snapshots
+        /// (HAS_SNAPSHOTS).
         async fn delete_volume(
             &self,
             request: tonic::Request<super::DeleteVolumeRequest>,
@@ -5644,46 +5847,54 @@ pub mod control_server {
             tonic::Response<super::DeleteVolumeReply>,
             tonic::Status,
         >;
-        /// Makes a volume larger, and returns at once; its own group follows (Volume.served_bytes). Repeating it succeeds.
+        /// Expands a volume asynchronously; `Volume.served_bytes` shows when the new size is in effect. Idempotent. Fails with
+        /// FAILED_PRECONDITION if the volume would shrink or exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota
+        /// would be exceeded.
         async fn resize_volume(
             &self,
             request: tonic::Request<super::ResizeVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Changes what a volume may be asked for; what is absent stays as it is.
+        /// Changes a volume's I/O limits. Absent fields are left unchanged. Idempotent.
         async fn limit_volume(
             &self,
             request: tonic::Request<super::LimitVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Changes how many replicas a volume has, and returns at once: they are made, filled and dropped while the volume is used. Repeating
-        /// it succeeds.
+        /// Changes a volume's replica count. Replicas are added or removed in the background, while the volume stays online.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume has no quorum or new replicas cannot be placed.
         async fn set_replicas(
             &self,
             request: tonic::Request<super::SetReplicasRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Gives a volume to a client that names itself, and fences whoever had it: all older connections of this client end before the
-        /// reply, at every engine. Repeating it succeeds. Waits for nothing: a volume that another living client has is refused with
-        /// FAILED_PRECONDITION, which names it.
+        /// Attaches a volume to a named client and fences the previous holder. All older connections of this client are
+        /// closed, on every engine, before the reply. Idempotent.
+        ///
+        /// Fails immediately with FAILED_PRECONDITION, naming the holder, if another live client has the volume attached. The
+        /// same code is returned if this client holds a later generation, which the metadata key `cairn-held-generation` then
+        /// contains.
         async fn attach_volume(
             &self,
             request: tonic::Request<super::AttachVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
-        /// Attaches a volume to one of two clients that share it, for a live migration. The first one writes. The second reads, and takes the
-        /// volume over with its first write. With `instead_of` equal to `generation`, a former writer becomes the successor again.
+        /// Attaches a volume to one of two clients that share it for a live migration. The first client is the writer. The
+        /// second, the successor, can read, and takes over with its first write. A former writer becomes the successor again
+        /// by setting `instead_of` equal to `generation`. Idempotent. Fails with INVALID_ARGUMENT if `force` is set, and
+        /// FAILED_PRECONDITION if a live client has an exclusive attachment.
         async fn share_volume(
             &self,
             request: tonic::Request<super::AttachVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
-        /// Creates, replaces or ends a volume's iSCSI export. Repeating it succeeds.
+        /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
+        /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         async fn export_volume(
             &self,
             request: tonic::Request<super::ExportVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::IscsiTarget>, tonic::Status>;
-        /// Internal: makes a client of a shared volume its writer, or an engine the one that serves an iSCSI export.
+        /// Internal: makes a client the writer of a shared volume, or an engine the server of an iSCSI export.
         async fn take_over(
             &self,
             request: tonic::Request<super::TakeOverRequest>,
         ) -> std::result::Result<tonic::Response<super::TakeOverReply>, tonic::Status>;
-        /// Internal: this engine's iSCSI listener, and whether it serves a volume.
+        /// Internal: returns this engine's iSCSI address, and whether this engine serves a volume.
         async fn get_portal(
             &self,
             request: tonic::Request<super::GetPortalRequest>,
@@ -5694,7 +5905,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// Internal: an iSCSI session that has logged in at another engine. The first message describes the login.
+        /// Internal: tunnels an iSCSI session that logged in at another engine. The first message describes the login.
         async fn forward_iscsi(
             &self,
             request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
@@ -5702,7 +5913,9 @@ pub mod control_server {
             tonic::Response<Self::ForwardIscsiStream>,
             tonic::Status,
         >;
-        /// Raises the attachment's epoch, so that whoever writes now is fenced.
+        /// Detaches a volume and raises the attachment epoch, which fences the current writer. Idempotent if `client` is set.
+        /// A request with neither `client` nor `force` fails with FAILED_PRECONDITION if the holder is alive or the volume is
+        /// shared.
         async fn detach_volume(
             &self,
             request: tonic::Request<super::DetachVolumeRequest>,
@@ -5716,8 +5929,9 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// An NBD connection to this engine, from the greeting on, for who cannot reach its NBD listeners. It needs a certificate, or the engine's own
-        /// machine.
+        /// Tunnels an NBD connection, starting with the handshake, for clients that cannot reach this engine's NBD listeners.
+        /// Fails with PERMISSION_DENIED unless the caller has a certificate, uses the control socket, or connects over
+        /// loopback to an engine whose NBD network listener does not require TLS.
         async fn open_nbd(
             &self,
             request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
@@ -5728,8 +5942,9 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// Brings blocks into a volume that was created with `source_backup`. Each request gets one reply. The call ends with UNAVAILABLE when the
-        /// volume's leader changes, or after 15 seconds without a request; whatever had no reply may be sent again.
+        /// Writes backup data into a volume created with `source_backup`. Each request gets one reply, and unanswered requests
+        /// are safe to resend. The stream ends with UNAVAILABLE when the volume's leader changes or after 15 seconds without a
+        /// request, and with RESOURCE_EXHAUSTED if the pool is full.
         async fn restore_volume(
             &self,
             request: tonic::Request<tonic::Streaming<super::RestoreRequest>>,
@@ -5737,8 +5952,9 @@ pub mod control_server {
             tonic::Response<Self::RestoreVolumeStream>,
             tonic::Status,
         >;
-        /// Wraps an encrypted volume's data key under the current version of its master key, or of another one. Done already
-        /// succeeds. I/O goes on.
+        /// Rewraps a volume's data key with the current version of the same or another master key, without interrupting I/O.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume is not encrypted, or the key service fails or rejects the
+        /// key (KEY_REFUSED).
         async fn rewrap_volume(
             &self,
             request: tonic::Request<super::RewrapVolumeRequest>,
@@ -5746,18 +5962,23 @@ pub mod control_server {
             tonic::Response<super::RewrapVolumeReply>,
             tonic::Status,
         >;
-        /// The key services as this engine reaches them, and which versions of master keys volumes depend on.
+        /// Returns this engine's view of the key services, and the master key versions that volumes depend on.
         async fn get_key_status(
             &self,
             request: tonic::Request<super::GetKeyStatusRequest>,
         ) -> std::result::Result<tonic::Response<super::KeyStatus>, tonic::Status>;
-        /// Makes a snapshot of a volume: everything that was acknowledged before the request is in it.
+        /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
+        /// returned snapshot may still be CREATING. Idempotent by name.
+        ///
+        /// Fails with FAILED_PRECONDITION if the volume is archived or being restored, RESOURCE_EXHAUSTED if a quota would be
+        /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
         async fn create_snapshot(
             &self,
             request: tonic::Request<super::CreateSnapshotRequest>,
         ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
-        /// Makes a snapshot of each of several volumes, all at one instant and all or none: of two writes, one of which began after the
-        /// other was acknowledged, they never hold the later one alone. Writes are held back for a moment.
+        /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
+        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
+        /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
         async fn create_snapshots_together(
             &self,
             request: tonic::Request<super::CreateSnapshotsTogetherRequest>,
@@ -5776,7 +5997,8 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::GetSnapshotRequest>,
         ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
-        /// Deletes a snapshot; gone already is gone.
+        /// Deletes a snapshot, or moves the snapshot to the recycle bin if a retention period applies. Waits up to 10 seconds
+        /// for the deletion. A retry after completion fails with NOT_FOUND.
         async fn delete_snapshot(
             &self,
             request: tonic::Request<super::DeleteSnapshotRequest>,
@@ -5784,7 +6006,8 @@ pub mod control_server {
             tonic::Response<super::DeleteSnapshotReply>,
             tonic::Status,
         >;
-        /// As DeleteVolume, but fails unless the volume goes to the bin. An encrypted volume keeps its key there.
+        /// Works like DeleteVolume, but always uses the recycle bin, where an encrypted volume keeps its key. Fails with
+        /// FAILED_PRECONDITION while the volume is being created, restored or deleted.
         async fn bin_volume(
             &self,
             request: tonic::Request<super::DeleteVolumeRequest>,
@@ -5792,29 +6015,35 @@ pub mod control_server {
             tonic::Response<super::DeleteVolumeReply>,
             tonic::Status,
         >;
+        /// Lists the volumes and snapshots in the recycle bin.
         async fn list_bin(
             &self,
             request: tonic::Request<super::ListBinRequest>,
         ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
-        /// Deletes these entries for good, and returns those that were still there.
+        /// Permanently deletes the given recycle bin entries, and returns those that still existed. Idempotent.
         async fn empty_bin(
             &self,
             request: tonic::Request<super::BinEntries>,
         ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
+        /// Recovers a volume or snapshot from the recycle bin. Idempotent. Fails with NOT_FOUND if the entry is gone, and
+        /// ALREADY_EXISTS if the name is taken.
         async fn undelete(
             &self,
             request: tonic::Request<super::UndeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status>;
-        /// Sets a volume's time in the bin, and whether it has recovery points.
+        /// Sets a volume's recycle bin retention, recovery point setting and PVC manifest. Idempotent.
         async fn protect_volume(
             &self,
             request: tonic::Request<super::ProtectVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Lists a volume's recovery points, which are automatic, short-lived snapshots. Fails with UNAVAILABLE if the volume
+        /// has no leader.
         async fn list_points(
             &self,
             request: tonic::Request<super::GetVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::ListPointsReply>, tonic::Status>;
-        /// Takes a recovery point before a pod starts, if the volume has them.
+        /// Takes a recovery point before a pod starts. Succeeds without taking one if recovery points are disabled or space is
+        /// short. Idempotent per pod.
         async fn create_point(
             &self,
             request: tonic::Request<super::CreatePointRequest>,
@@ -5822,27 +6051,33 @@ pub mod control_server {
             tonic::Response<super::CreatePointReply>,
             tonic::Status,
         >;
-        /// Turns the recovery point of this name into a snapshot of the same name.
+        /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
+        /// is gone, and UNAVAILABLE if the conversion has not finished yet.
         async fn keep_point(
             &self,
             request: tonic::Request<super::CreateSnapshotRequest>,
         ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
-        /// What a revert would change, one page at a time.
+        /// Calculates how much data a revert would change, one page per call. Read-only. Fails with NOT_FOUND if no snapshot
+        /// or recovery point matches, and UNAVAILABLE if the volume has no leader.
         async fn plan_revert(
             &self,
             request: tonic::Request<super::PlanRevertRequest>,
         ) -> std::result::Result<tonic::Response<super::RevertPlan>, tonic::Status>;
-        /// Begins a revert. Repeated with the same undo_snapshot, it only reports the progress.
+        /// Starts reverting a volume to a snapshot. A retry with the same `undo_snapshot` only reports progress, but fails
+        /// with ALREADY_EXISTS if the revert has finished and the volume has been attached since. A new revert fails with
+        /// FAILED_PRECONDITION if the volume is in use, the target is not ready, or a disk lacks space.
         async fn revert_volume(
             &self,
             request: tonic::Request<super::RevertVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
-        /// The progress of the revert with this undo snapshot. ABORTED if there is none, or it was cancelled.
+        /// Returns the progress of the revert with the named undo snapshot. Fails with ABORTED if there is no such revert, or
+        /// the revert was cancelled.
         async fn get_revert(
             &self,
             request: tonic::Request<super::GetSnapshotRequest>,
         ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
-        /// Has a revert in progress restore the content that it began with.
+        /// Cancels a running revert and restores the content from before the revert. Fails with FAILED_PRECONDITION if no
+        /// revert is running, as on a retry after the cancellation has finished.
         async fn cancel_revert(
             &self,
             request: tonic::Request<super::CancelRevertRequest>,
@@ -5856,8 +6091,9 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// The blocks that changed from one snapshot of a volume to a later one, or all that a snapshot holds, in order. Any engine
-        /// answers. A stream that breaks off may be asked for again from its last next_byte on, of any engine.
+        /// Streams, in offset order, the extents that changed between two snapshots of a volume, or all extents of one
+        /// snapshot. An interrupted stream can be resumed on any engine from the last `next_byte`. Fails with
+        /// FAILED_PRECONDITION if a snapshot is not ready, and INVALID_ARGUMENT if `from` is newer than `to`.
         async fn diff_snapshots(
             &self,
             request: tonic::Request<super::DiffSnapshotsRequest>,
@@ -5865,12 +6101,13 @@ pub mod control_server {
             tonic::Response<Self::DiffSnapshotsStream>,
             tonic::Status,
         >;
-        /// Internal: holds a volume's writes back, or makes a snapshot while they are, on the engine whose replica leads it.
+        /// Internal: asks a volume's leader to quiesce writes, take a snapshot while quiesced, or resume writes.
         async fn hold_volume(
             &self,
             request: tonic::Request<super::HoldVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::HoldVolumeReply>, tonic::Status>;
-        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw succeeds only if the freeze has lasted until then.
+        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw fails with FAILED_PRECONDITION unless the
+        /// freeze was still in effect.
         async fn freeze_volume(
             &self,
             request: tonic::Request<super::FreezeVolumeRequest>,
@@ -5878,7 +6115,7 @@ pub mod control_server {
             tonic::Response<super::FreezeVolumeReply>,
             tonic::Status,
         >;
-        /// Internal: the engine whose replica leads a volume reports that it has made or deleted a snapshot.
+        /// Internal: reports that a volume's leader has created or deleted a snapshot.
         async fn report_snapshot(
             &self,
             request: tonic::Request<super::ReportSnapshotRequest>,
@@ -5886,7 +6123,7 @@ pub mod control_server {
             tonic::Response<super::ReportSnapshotReply>,
             tonic::Status,
         >;
-        /// Internal: an engine reports that its replica of a clone needs what that was made of no more.
+        /// Internal: reports that a replica of a clone no longer depends on the clone's source.
         async fn report_whole(
             &self,
             request: tonic::Request<super::ReportWholeRequest>,
@@ -5894,88 +6131,100 @@ pub mod control_server {
             tonic::Response<super::ReportWholeReply>,
             tonic::Status,
         >;
-        /// Gives a disk up for another one, and returns at once; repeating it succeeds and says how far it is.
+        /// Starts replacing a disk with another in the background. Idempotent: a retry reports progress. Fails with
+        /// FAILED_PRECONDITION if the new disk is offline, in another pool or short of space, or an affected volume has no
+        /// quorum.
         async fn replace_disk(
             &self,
             request: tonic::Request<super::ReplaceDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status>;
-        /// Gives up all disks of a node that is gone for good, and returns at once: replicas are made anew on other nodes.
+        /// Declares all disks of a permanently failed node lost. Their replicas are rebuilt on other nodes in the background.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the node still responds.
         async fn remove_node(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::RemoveNodeReply>, tonic::Status>;
-        /// Moves all replicas off a disk and takes it out of the cluster for good. Returns at once; repeating it says how far it is.
+        /// Starts evacuating a disk in the background, and then removes the disk permanently. Idempotent: a retry reports
+        /// progress. Fails with FAILED_PRECONDITION if the replicas cannot be moved.
         async fn remove_disk(
             &self,
             request: tonic::Request<super::RemoveDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::DiskRemoval>, tonic::Status>;
-        /// How far a disk's replacement is.
+        /// Returns the progress of a disk replacement. Fails with NOT_FOUND if the disk has no replacement.
         async fn get_replacement(
             &self,
             request: tonic::Request<super::GetReplacementRequest>,
         ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status>;
-        /// Who is silent by the vote of the engines that watch it, who may be away, and what waits. The meta leader answers from memory and asks nobody.
+        /// Returns which nodes their watchers have voted unreachable, which have drain approval, and which volumes are
+        /// blocked. The meta leader answers from memory, without polling the nodes.
         async fn get_health(
             &self,
             request: tonic::Request<super::GetHealthRequest>,
         ) -> std::result::Result<tonic::Response<super::Health>, tonic::Status>;
-        /// Asks for a node's permit to be away, and returns at once: ask again until it is granted. Asking begins what has to happen first, and renews
-        /// a permit that is there. Permits never add up to the loss of a majority, whoever holds them.
+        /// Requests approval to take a node offline, without waiting: repeat the call until `Drain.granted` is set. The call
+        /// starts the necessary preparations and renews an existing approval. The approvals of all holders combined never
+        /// break a quorum. Fails with FAILED_PRECONDITION if `retire` is unset and the same holder is retiring the node.
         async fn drain_node(
             &self,
             request: tonic::Request<super::DrainNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::Drain>, tonic::Status>;
-        /// Gives a permit back, or withdraws the request for one. Without one there is nothing to do.
+        /// Releases a drain approval or withdraws a pending request. Idempotent: succeeds if there is neither.
         async fn return_node(
             &self,
             request: tonic::Request<super::ReturnNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::ReturnNodeReply>, tonic::Status>;
-        /// Says in which zone and rack a node is. What its engine's configuration says goes before that.
+        /// Sets a node's zone and rack. The configuration of the node's engine takes precedence. Idempotent.
         async fn locate_node(
             &self,
             request: tonic::Request<super::LocateNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateNodeReply>, tonic::Status>;
-        /// Limits, pauses or resumes the rebuilds of the whole cluster; what is absent stays as it is.
+        /// Throttles, pauses or resumes rebuilds cluster-wide. Absent fields are left unchanged. Idempotent.
         async fn set_rebuilds(
             &self,
             request: tonic::Request<super::SetRebuildsRequest>,
         ) -> std::result::Result<tonic::Response<super::RebuildSettings>, tonic::Status>;
-        /// Moves a volume to another pool, or one of its replicas to another node, while it is used; returns at once.
+        /// Starts an online move of a volume to another pool, or of one replica to another node, and returns without waiting.
+        /// Idempotent if the destination is named. Fails with FAILED_PRECONDITION if the replicas cannot be placed.
         async fn move_volume(
             &self,
             request: tonic::Request<super::MoveVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Changes a volume's settings and labels, all or none; what is absent stays as it is.
+        /// Changes a volume's settings and labels atomically. Absent fields are left unchanged. Idempotent. Fails with
+        /// INVALID_ARGUMENT for a setting that cannot change in place.
         async fn update_volume(
             &self,
             request: tonic::Request<super::UpdateVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Why a volume's replicas are where they are, and what it waits for.
+        /// Explains a volume's replica placement and pending work. Works without a quorum.
         async fn explain_volume(
             &self,
             request: tonic::Request<super::ExplainVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Explanation>, tonic::Status>;
-        /// What would stop without some nodes, by the rule that grants permits. Changes nothing. Like ExplainVolume, it needs no majority.
+        /// Predicts which volumes would stop without the given nodes, using the rule for drain approvals. Read-only. Works
+        /// without a quorum. Fails with NOT_FOUND for an unknown node, zone or rack.
         async fn what_if(
             &self,
             request: tonic::Request<super::WhatIfRequest>,
         ) -> std::result::Result<tonic::Response<super::WhatIfReply>, tonic::Status>;
-        /// Lets a volume that has lost its quorum for good go on from one replica. Acknowledged writes may be lost.
+        /// Recovers a volume from one replica after a permanent loss of quorum. Acknowledged writes may be lost. A retry
+        /// completes an interrupted salvage. Fails with FAILED_PRECONDITION if the volume is not eligible, and ABORTED if
+        /// another request is salvaging or deleting the volume.
         async fn salvage_volume(
             &self,
             request: tonic::Request<super::SalvageVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
-        /// Founds the meta group again, from what the remaining engines know. It needs no majority, and is refused while there is one.
+        /// Recreates the meta group from the state of the surviving engines. A retry completes an interrupted salvage. Needs
+        /// no quorum, and fails with FAILED_PRECONDITION while the meta group has one.
         async fn salvage_cluster(
             &self,
             request: tonic::Request<super::SalvageClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
-        /// Between engines: this engine's own copy of the catalogue, and its replicas.
+        /// Internal: returns this engine's local copy of the catalogue and its replicas, for a salvage.
         async fn get_remains(
             &self,
             request: tonic::Request<super::GetRemainsRequest>,
         ) -> std::result::Result<tonic::Response<super::GetRemainsReply>, tonic::Status>;
-        /// Between engines: a replica here is to go on alone.
+        /// Internal: makes a local replica the only member of its group.
         async fn salvage_replica(
             &self,
             request: tonic::Request<super::SalvageReplicaRequest>,
@@ -5983,12 +6232,12 @@ pub mod control_server {
             tonic::Response<super::SalvageReplicaReply>,
             tonic::Status,
         >;
-        /// What each engine that answers has measured lately. It needs no majority.
+        /// Returns recent metrics from every reachable engine. Works without a quorum.
         async fn get_activity(
             &self,
             request: tonic::Request<super::GetActivityRequest>,
         ) -> std::result::Result<tonic::Response<super::Activity>, tonic::Status>;
-        /// The newest lines of the audit logs of all engines that answer. It needs no majority.
+        /// Returns the newest audit log entries of every reachable engine. Works without a quorum.
         async fn list_changes(
             &self,
             request: tonic::Request<super::ListChangesRequest>,
@@ -5996,7 +6245,7 @@ pub mod control_server {
             tonic::Response<super::ListChangesReply>,
             tonic::Status,
         >;
-        /// Internal: an engine tells the meta leader which of the nodes that it watches are silent.
+        /// Internal: tells the meta leader which of the nodes that the caller watches are unreachable.
         async fn report_silence(
             &self,
             request: tonic::Request<super::ReportSilenceRequest>,
@@ -6004,12 +6253,12 @@ pub mod control_server {
             tonic::Response<super::ReportSilenceReply>,
             tonic::Status,
         >;
-        /// Internal: whether an engine is there. It asks no disk.
+        /// Internal: checks that an engine is alive, without accessing a disk.
         async fn ping(
             &self,
             request: tonic::Request<super::PingRequest>,
         ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status>;
-        /// The block devices of this engine's machine, and whether each may become a disk of it.
+        /// Lists a node's block devices, and whether each can be added as a disk.
         async fn list_devices(
             &self,
             request: tonic::Request<super::ListDevicesRequest>,
@@ -6017,23 +6266,27 @@ pub mod control_server {
             tonic::Response<super::ListDevicesReply>,
             tonic::Status,
         >;
-        /// Makes a device a disk of this engine, for good and without a restart. One that holds anything is refused; one that is the engine's
-        /// disk already is what was asked for.
+        /// Adds a device or file to a node as a disk. The change is persistent and needs no restart. Idempotent. Fails with
+        /// FAILED_PRECONDITION if the device is in use or contains other data, and ALREADY_EXISTS if the disk is in another
+        /// pool and `change_pool` is unset.
         async fn add_disk(
             &self,
             request: tonic::Request<super::AddDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::Disk>, tonic::Status>;
-        /// What each pool has, and how large a volume it could take now.
+        /// Returns each pool's capacity and usage, and the largest volume that currently fits.
         async fn list_pools(
             &self,
             request: tonic::Request<super::ListPoolsRequest>,
         ) -> std::result::Result<tonic::Response<super::ListPoolsReply>, tonic::Status>;
-        /// Reads a disk through for damage, ends that, or only says how far it is. Asking for what goes on already succeeds.
+        /// Starts, stops or queries a scrub, which reads a disk to detect corruption. Starting a scrub that is already running
+        /// succeeds. Fails with FAILED_PRECONDITION if the disk is not in service, and UNAVAILABLE if its engine is
+        /// unreachable.
         async fn scrub_disk(
             &self,
             request: tonic::Request<super::ScrubDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::Scrub>, tonic::Status>;
-        /// Offers a volume's replicas data for their lost blocks. Each takes what matches the checksums that it has stored.
+        /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
+        /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         async fn repair_volume(
             &self,
             request: tonic::Request<super::RepairVolumeRequest>,
@@ -6041,7 +6294,8 @@ pub mod control_server {
             tonic::Response<super::RepairVolumeReply>,
             tonic::Status,
         >;
-        /// What a volume's leader lists, also of a deleted volume whose snapshots were kept. UNAVAILABLE without a leader.
+        /// Returns the lost blocks listed by a volume's leader, even for a deleted volume whose snapshots were kept. Fails
+        /// with UNAVAILABLE if the volume has no leader.
         async fn get_lost_blocks(
             &self,
             request: tonic::Request<super::GetLostBlocksRequest>,
@@ -6049,22 +6303,25 @@ pub mod control_server {
             tonic::Response<super::GetLostBlocksReply>,
             tonic::Status,
         >;
-        /// Makes blocks lost that a backup lacks, in a volume that is being restored from it or is the standby of a copy.
+        /// Marks blocks that are missing from a backup as lost, in a standby or in a volume being restored from that backup.
+        /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         async fn mark_lost(
             &self,
             request: tonic::Request<super::MarkLostRequest>,
         ) -> std::result::Result<tonic::Response<super::MarkLostReply>, tonic::Status>;
-        /// Internal: tells a volume's leader that a former replica can supply blocks. It is repeated for as long as that replica is kept.
+        /// Internal: tells a volume's leader that a former replica, the donor, can supply blocks. The offer is repeated for as
+        /// long as the donor is kept.
         async fn offer_donor(
             &self,
             request: tonic::Request<super::OfferDonorRequest>,
         ) -> std::result::Result<tonic::Response<super::OfferDonorReply>, tonic::Status>;
-        /// A token with which somebody gets a certificate, once. The engine needs the authority's key.
+        /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
+        /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
         async fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinToken>, tonic::Status>;
-        /// The replicas that this engine holds itself, with their Raft state.
+        /// Internal: lists this engine's replicas with their Raft state.
         async fn list_local_replicas(
             &self,
             request: tonic::Request<super::ListLocalReplicasRequest>,
@@ -6072,7 +6329,7 @@ pub mod control_server {
             tonic::Response<super::ListLocalReplicasReply>,
             tonic::Status,
         >;
-        /// Internal: an engine reports to the meta leader that it has made a replica.
+        /// Internal: tells the meta leader that a replica was created or removed.
         async fn report_replica(
             &self,
             request: tonic::Request<super::ReportReplicaRequest>,
@@ -6080,7 +6337,7 @@ pub mod control_server {
             tonic::Response<super::ReportReplicaReply>,
             tonic::Status,
         >;
-        /// Internal: an engine reports how far a replica is that takes another's place.
+        /// Internal: reports the progress of a replica that replaces another.
         async fn advance_swap(
             &self,
             request: tonic::Request<super::AdvanceSwapRequest>,
@@ -6088,12 +6345,12 @@ pub mod control_server {
             tonic::Response<super::AdvanceSwapReply>,
             tonic::Status,
         >;
-        /// Internal: an engine asks every other one whether it may open a disk, and tells them when it has.
+        /// Internal: requests permission to open a disk, or announces that the disk is open. Sent to every other engine.
         async fn open_disk(
             &self,
             request: tonic::Request<super::OpenDiskRequest>,
         ) -> std::result::Result<tonic::Response<super::OpenDiskReply>, tonic::Status>;
-        /// Internal: an engine reports its addresses and disks to the meta leader when it starts.
+        /// Internal: reports a starting engine's addresses and disks to the meta leader.
         async fn register_node(
             &self,
             request: tonic::Request<super::RegisterNodeRequest>,
@@ -6101,16 +6358,18 @@ pub mod control_server {
             tonic::Response<super::RegisterNodeReply>,
             tonic::Status,
         >;
-        /// Changes a volume's terms. They count for the tenant's quota, but are never refused for it.
+        /// Changes a volume's tenant and its placement and tiering policies. The volume counts towards the tenant's quota, but
+        /// the quota never rejects this call. Idempotent.
         async fn set_terms(
             &self,
             request: tonic::Request<super::SetTermsRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Replaces a tenant's quota, or removes it. What exceeds it stays.
+        /// Replaces or removes a tenant's quota. Existing resources above the quota are kept. Idempotent.
         async fn set_quota(
             &self,
             request: tonic::Request<super::SetQuotaRequest>,
         ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status>;
+        /// Lists tenants with their quotas and current usage.
         async fn list_tenants(
             &self,
             request: tonic::Request<super::ListTenantsRequest>,
@@ -6118,7 +6377,7 @@ pub mod control_server {
             tonic::Response<super::ListTenantsReply>,
             tonic::Status,
         >;
-        /// Workers say what the volumes' backups take in one repository.
+        /// Records the space that volumes' backups use in one repository. Called by workers. Idempotent.
         async fn report_backups(
             &self,
             request: tonic::Request<super::ReportBackupsRequest>,
@@ -6126,26 +6385,31 @@ pub mod control_server {
             tonic::Response<super::ReportBackupsReply>,
             tonic::Status,
         >;
+        /// Returns one page of a month's metered usage.
         async fn get_usage(
             &self,
             request: tonic::Request<super::GetUsageRequest>,
         ) -> std::result::Result<tonic::Response<super::UsageReport>, tonic::Status>;
-        /// Between engines: this engine's counters of its clients' requests.
+        /// Internal: returns this engine's client I/O counters.
         async fn get_traffic(
             &self,
             request: tonic::Request<super::GetTrafficRequest>,
         ) -> std::result::Result<tonic::Response<super::Traffic>, tonic::Status>;
-        /// Which volumes a worker is to put to sleep, and which of its backups are no longer needed.
+        /// Returns the volumes that a worker should archive, and the archive backups that are obsolete. Read-only. A request
+        /// that names a volume fails with FAILED_PRECONDITION if the volume is attached or otherwise ineligible, and
+        /// UNAVAILABLE if any engine is unreachable.
         async fn plan_sleep(
             &self,
             request: tonic::Request<super::PlanSleepRequest>,
         ) -> std::result::Result<tonic::Response<super::SleepPlan>, tonic::Status>;
-        /// Drops a volume's data in favour of a verified backup. ABORTED if it was used since the plan.
+        /// Archives a volume: discards its data in favour of a verified backup. Idempotent unless `abandon` is set. Fails with
+        /// ABORTED if the volume was used since PlanSleep, or FAILED_PRECONDITION if the volume is still attached.
         async fn sleep_volume(
             &self,
             request: tonic::Request<super::SleepVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Lets workers restore a sleeping volume. Attaching or opening it does the same.
+        /// Recalls an archived volume, which workers then restore. Attaching or opening the volume has the same effect.
+        /// Idempotent. Fails with FAILED_PRECONDITION if the volume's disks lack space.
         async fn wake_volume(
             &self,
             request: tonic::Request<super::GetVolumeRequest>,

@@ -66,7 +66,6 @@ fn a_request_refuses_what_a_stored_specification_skips() {
 
 #[test]
 fn the_reference_has_every_setting() {
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/volume-settings.md");
     let mut table: String =
         "| setting | StorageClass | default | changed by | restore and standby |\n|---|---|---|---|---|\n".to_owned();
     for setting in SETTINGS {
@@ -92,15 +91,5 @@ fn the_reference_has_every_setting() {
         )
         .unwrap();
     }
-    let page: String = std::fs::read_to_string(PAGE).unwrap();
-    let (before, rest): (&str, &str) = page.split_once("cairn-api. -->\n").unwrap();
-    let (found, behind): (&str, &str) = rest.split_once("<!-- Until here. -->").unwrap();
-    if found != table {
-        std::fs::write(
-            PAGE,
-            format!("{before}cairn-api. -->\n{table}<!-- Until here. -->{behind}"),
-        )
-        .unwrap();
-        panic!("docs/reference/volume-settings.md had another table: it is written now, to be committed");
-    }
+    crate::reference_pages::require_table("volume-settings.md", &table);
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control as api;
 use cairn_api::reserved::ASLEEP;
+use cairn_api::reserved::Owner;
 use cairn_backup_core::{Repository, Result};
 
 use crate::cluster::Cluster;
@@ -65,7 +66,7 @@ impl Cluster {
                     .all(|failed| *label == own && failed.index < snapshot.index),
             };
             if is_over {
-                if *label == own && *failed != snapshot.name && crate::is_for_backup(failed) {
+                if *label == own && *failed != snapshot.name && Owner::of(failed).is_worker() {
                     self.delete_snapshot(&volume.name, failed)?;
                 }
                 changes.insert(label.clone(), String::new());

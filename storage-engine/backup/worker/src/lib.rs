@@ -27,7 +27,6 @@ mod target;
 mod times;
 
 pub use adding::{Added, KeyKeeper};
-pub use cairn_api::reserved::is_for_backup;
 pub use cairn_backup_core::collect::Collected;
 pub use cairn_backup_core::format::{BackupId, Figures, Lost, Manifest, Origin, RecoveryKey, check_name};
 pub use cairn_backup_core::{Candidate, Error, Filter, Hold, Listed, Matches, Repository, Result};

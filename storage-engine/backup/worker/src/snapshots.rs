@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::reserved::is_for_backup;
+use cairn_api::reserved::Owner;
 use cairn_backup_core::format::{BackupId, Id, RepositoryKey};
 use cairn_backup_core::{Error, Repository, Result};
 
@@ -79,7 +79,7 @@ impl Cluster {
     /// Those of a volume for all other repositories.
     pub(crate) fn snapshots_elsewhere(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
         self.snapshots_where(volume, |name| {
-            is_for_backup(name) && !name.starts_with(&prefix(repository.key()))
+            Owner::of(name).is_worker() && !name.starts_with(&prefix(repository.key()))
         })
     }
 
@@ -153,7 +153,7 @@ impl Cluster {
     /// Deletes those that all volumes keep for a target, with its labels, and says how many there were. It does not need the store.
     pub fn forget_target(&self, target: &Target) -> Result<usize> {
         let mut all: Vec<api::Snapshot> = self.snapshots_under(&target.key, "")?;
-        all.retain(|snapshot| is_for_backup(&snapshot.name));
+        all.retain(|snapshot| Owner::of(&snapshot.name).is_worker());
         all.iter()
             .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
         self.report_space(target.id(), None, &[])?;

@@ -154,6 +154,8 @@ pub(super) fn to_wire(snapshot: &SnapshotRecord) -> wire::VolumeSnapshot {
         phase: snapshot.phase.code(),
         binned: snapshot.binned.map(super::undo::binned_to_wire),
         frozen: snapshot.frozen,
+        is_kept: snapshot.is_kept,
+        reverted_epoch: snapshot.reverted_epoch,
         kept_point,
         revert_target,
         index: snapshot.index.get(),
@@ -176,6 +178,8 @@ pub(super) fn from_wire(snapshot: wire::VolumeSnapshot) -> Result<SnapshotRecord
         phase: SnapshotPhase::from_code(snapshot.phase).ok_or(CodecError::Field("phase"))?,
         binned: snapshot.binned.map(super::undo::binned_from_wire),
         frozen: snapshot.frozen,
+        is_kept: snapshot.is_kept,
+        reverted_epoch: snapshot.reverted_epoch,
         kind: match (snapshot.kept_point, snapshot.revert_target) {
             (0, 0) => SnapshotKind::Plain,
             (point, 0) => SnapshotKind::Kept(SnapshotId(point)),

@@ -90,6 +90,7 @@ pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
                 attempt,
                 backup: (backup_name, backup),
                 restore_bytes,
+                keeps_provenance,
                 encryption,
                 places,
             },
@@ -100,6 +101,7 @@ pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
                 backup_name,
                 backup,
                 restore_bytes,
+                keeps_provenance,
                 encryption: encryption.map(planned_to_wire),
                 places: places.into_iter().map(super::place_to_wire).collect(),
             }),
@@ -133,6 +135,7 @@ pub(super) fn command_from_wire(message: wire::Tenancy) -> Result<TenancyCommand
                 attempt: sleep.attempt,
                 backup: (sleep.backup_name, sleep.backup),
                 restore_bytes: sleep.restore_bytes,
+                keeps_provenance: sleep.keeps_provenance,
                 encryption: sleep.encryption.map(planned_from_wire).transpose()?,
                 places: sleep
                     .places

@@ -30,13 +30,36 @@ pub(super) const fn binned_from_wire(
     }
 }
 
-pub(super) fn protection_to_wire(Protection { bin_s, points, claim }: Protection) -> Option<wire::Protection> {
-    Some(wire::Protection { bin_s, points, claim }).filter(|set| *set != wire::Protection::default())
+pub(super) fn protection_to_wire(
+    Protection {
+        bin_s,
+        points,
+        claim,
+        rewrite,
+    }: Protection,
+) -> Option<wire::Protection> {
+    Some(wire::Protection {
+        bin_s,
+        points,
+        claim,
+        rewrite,
+    })
+    .filter(|set| *set != wire::Protection::default())
 }
 
 pub(super) fn protection_from_wire(message: Option<wire::Protection>) -> Protection {
-    let wire::Protection { bin_s, points, claim } = message.unwrap_or_default();
-    Protection { bin_s, points, claim }
+    let wire::Protection {
+        bin_s,
+        points,
+        claim,
+        rewrite,
+    } = message.unwrap_or_default();
+    Protection {
+        bin_s,
+        points,
+        claim,
+        rewrite,
+    }
 }
 
 pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
@@ -71,15 +94,22 @@ pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
         },
         UndoCommand::Keep(group, point) => of(Kind::Keep, group, Some(point)),
         UndoCommand::Frozen(group, snapshot) => of(Kind::Frozen, group, Some(snapshot)),
+        UndoCommand::SetKept(group, snapshot, is_kept) => wire::Undo {
+            is_kept,
+            ..of(Kind::SetKept, group, Some(snapshot))
+        },
+        UndoCommand::Disown(group, snapshot) => of(Kind::Disown, group, Some(snapshot)),
         UndoCommand::Cancel(group, undo) => of(Kind::Cancel, group, Some(undo)),
         UndoCommand::Revert {
             group,
             target,
             name,
             unix_s,
+            reverted_epoch,
         } => wire::Undo {
             name,
             unix_s,
+            reverted_epoch,
             ..of(Kind::Revert, group, Some(target))
         },
     }
@@ -106,12 +136,15 @@ pub(super) fn command_from_wire(message: wire::Undo) -> Result<UndoCommand, Code
         Kind::Protect => UndoCommand::Protect(item.group, protection_from_wire(message.protection)),
         Kind::Keep => UndoCommand::Keep(item.group, snapshot?),
         Kind::Frozen => UndoCommand::Frozen(item.group, snapshot?),
+        Kind::SetKept => UndoCommand::SetKept(item.group, snapshot?, message.is_kept),
+        Kind::Disown => UndoCommand::Disown(item.group, snapshot?),
         Kind::Cancel => UndoCommand::Cancel(item.group, snapshot?),
         Kind::Revert => UndoCommand::Revert {
             group: item.group,
             target: snapshot?,
             name: message.name,
             unix_s: message.unix_s,
+            reverted_epoch: message.reverted_epoch,
         },
     })
 }

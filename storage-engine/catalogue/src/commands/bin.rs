@@ -70,7 +70,7 @@ pub(crate) fn put_volume(
 
 pub(crate) fn put_snapshot(catalogue: &Catalogue, group: GroupId, id: SnapshotId, binned: Binned) -> Decision {
     match catalogue.snapshots.get(&(group, id)).filter(|own| !own.hidden) {
-        Some(own) if own.phase != SnapshotPhase::Ready => snapshots::delete(catalogue, group, id),
+        Some(own) if own.phase != SnapshotPhase::Ready || own.is_kept => snapshots::delete(catalogue, group, id),
         found => Ok((Outcome::Done, Vec::from_iter(found.map(|own| hide(own, Some(binned)))))),
     }
 }

@@ -23,33 +23,49 @@ use crate::command::{PlannedEncryption, Source};
 use crate::commands::{deletion, snapshots};
 use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::undo::SnapshotKind;
+use crate::wire::Provenance;
 
-/// Checks that a volume of the wanted name which is there is the same clone.
+/// What a volume was created from. Once it has slept, its origin is the backup of that sleep instead.
+pub(crate) fn provenance(volume: &VolumeRecord) -> Option<Provenance> {
+    if volume.policy.tier.first_group.is_some() {
+        return volume.policy.tier.provenance;
+    }
+    volume.origin.as_ref().map(|origin| Provenance {
+        group: origin.group.get(),
+        snapshot: origin.name.contains('@').then_some(origin.snapshot.get()),
+    })
+}
+
+/// Checks that a volume of the wanted name which is there was created from the same source.
+///
+/// A repeated creation changes no record, so releases may differ in what they accept.
 pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), Refusal> {
-    let is_same = match (&volume.origin, source) {
-        (None, None) => true,
-        (
-            Some(origin),
-            Some(Source {
-                backup: Some((name, _)),
-                ..
-            }),
-        ) => origin.base().is_backup() && origin.name == *name,
-        (Some(origin), Some(source)) => {
-            let is_of_snapshot = origin.name.contains('@');
-            let same_kind = source
-                .snapshot
-                .map_or(!is_of_snapshot, |id| is_of_snapshot && id == origin.snapshot);
-            origin.group == source.group && same_kind
+    let is_same: bool = match source {
+        None => provenance(volume).is_none(),
+        // The caller goes on to fill the volume from that backup.
+        Some(Source {
+            backup: Some((name, _)),
+            ..
+        }) => volume
+            .origin
+            .as_ref()
+            .is_some_and(|origin| origin.base().is_backup() && origin.name == *name),
+        // The caller may wait for it to be flattened.
+        Some(source) => {
+            let asked: Provenance = Provenance {
+                group: source.group.get(),
+                snapshot: source.snapshot.map(SnapshotId::get),
+            };
+            provenance(volume) == Some(asked) && !volume.is_restoring()
         }
-        _ => false,
     };
     if is_same {
         return Ok(());
     }
-    let found = match &volume.origin {
-        Some(origin) => format!("it is a clone of '{}'", origin.name),
-        None => "it is not a clone".to_owned(),
+    let found: String = match &volume.origin {
+        _ if provenance(volume).is_none() => "it is not a clone".to_owned(),
+        Some(origin) if volume.policy.tier.first_group.is_none() => format!("it is a clone of '{}'", origin.name),
+        _ => "it was cloned or restored, and has been put to sleep since".to_owned(),
     };
     Err(Refusal::Exists(format!(
         "volume '{}' exists and differs: {found}",
@@ -129,6 +145,8 @@ pub(crate) fn begin(
                 binned: None,
                 kind: SnapshotKind::Plain,
                 frozen: false,
+                is_kept: false,
+                reverted_epoch: 0,
             };
             // The volume may grow before it is made: the clone is of what there is now.
             (id, volume.size_bytes, name.clone(), Some(record))

@@ -70,6 +70,8 @@ pub(crate) fn create(
             binned: None,
             kind: SnapshotKind::Plain,
             frozen: false,
+            is_kept: false,
+            reverted_epoch: 0,
         }));
         cluster.next_snapshot = cluster.next_snapshot.next();
     }

@@ -9,7 +9,7 @@ use cairn_api::limits::{BIN_S_MAX, CLAIM_BYTES_MAX};
 use super::settings::edit;
 use super::snapshots;
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Protection, SnapshotKind};
 
@@ -28,6 +28,7 @@ pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection
             bin_s: change.bin_s.or(old.bin_s),
             points: change.points.or(old.points),
             claim: change.claim.clone().or(old.claim),
+            rewrite: change.rewrite.or(old.rewrite),
         };
         Ok(())
     })
@@ -48,7 +49,50 @@ pub(crate) fn keep(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Dec
     snapshots::create(catalogue, group, &point.name(), point.unix_s, SnapshotKind::Kept(id))
 }
 
-pub(crate) fn revert(catalogue: &Catalogue, group: GroupId, target: SnapshotId, name: &str, unix_s: u64) -> Decision {
+pub(crate) fn set_kept(catalogue: &Catalogue, group: GroupId, id: SnapshotId, is_kept: bool) -> Decision {
+    let known: &SnapshotRecord = catalogue
+        .snapshots
+        .get(&(group, id))
+        .filter(|own| !own.hidden && own.phase == SnapshotPhase::Ready)
+        .ok_or_else(|| Refusal::NotFound("the snapshot was deleted meanwhile".to_owned()))?;
+    let name: String = known.kept_name();
+    match (known.owner().is_worker(), is_kept) {
+        // Its worker has let go meanwhile.
+        (false, false) => snapshots::delete(catalogue, group, id),
+        (false, true) => Ok((Outcome::Snapshot(id), Vec::new())),
+        _ if catalogue
+            .snapshot_by_name(group, &name)
+            .is_some_and(|other| other.id != id) =>
+        {
+            Err(Refusal::Exists(format!(
+                "another snapshot is called '{name}': delete that first"
+            )))
+        }
+        _ => Ok((
+            Outcome::Snapshot(id),
+            vec![Change::Snapshot(SnapshotRecord {
+                is_kept,
+                ..known.clone()
+            })],
+        )),
+    }
+}
+
+pub(crate) fn disown(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Decision {
+    match catalogue.snapshots.get(&(group, id)) {
+        Some(own) if own.owner().is_worker() => snapshots::delete(catalogue, group, id),
+        _ => Ok((Outcome::Done, Vec::new())),
+    }
+}
+
+pub(crate) fn revert(
+    catalogue: &Catalogue,
+    group: GroupId,
+    target: SnapshotId,
+    name: &str,
+    unix_s: u64,
+    reverted_epoch: u64,
+) -> Decision {
     if catalogue
         .snapshots
         .get(&(group, target))
@@ -56,7 +100,14 @@ pub(crate) fn revert(catalogue: &Catalogue, group: GroupId, target: SnapshotId, 
     {
         return Err(Refusal::Precondition("the snapshot is not ready".to_owned()));
     }
-    snapshots::create(catalogue, group, name, unix_s, SnapshotKind::BeforeRevert(target))
+    let (outcome, mut changes): (Outcome, Vec<Change>) =
+        snapshots::create(catalogue, group, name, unix_s, SnapshotKind::BeforeRevert(target))?;
+    for change in &mut changes {
+        if let Change::Snapshot(undo) = change {
+            undo.reverted_epoch = reverted_epoch;
+        }
+    }
+    Ok((outcome, changes))
 }
 
 pub(crate) fn cancel(catalogue: &Catalogue, group: GroupId, undo: SnapshotId) -> Vec<Change> {

@@ -172,6 +172,8 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
         binned: None,
         kind: SnapshotKind::Plain,
         frozen: false,
+        is_kept: false,
+        reverted_epoch: 0,
     }
 }
 

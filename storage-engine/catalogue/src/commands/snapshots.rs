@@ -74,6 +74,8 @@ pub(crate) fn create(
         binned: None,
         kind,
         frozen: false,
+        is_kept: false,
+        reverted_epoch: 0,
     };
     let changes = vec![Change::Cluster(cluster), Change::Snapshot(snapshot)];
     Ok((Outcome::Snapshot(id), changes))
@@ -101,6 +103,9 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> D
     };
     if known.phase == SnapshotPhase::Deleting {
         return Ok((Outcome::Done, Vec::new()));
+    }
+    if let Some(kept) = known.as_kept() {
+        return Ok((Outcome::Done, vec![Change::Snapshot(kept)]));
     }
     let mut snapshot = known.clone();
     snapshot.binned = None;

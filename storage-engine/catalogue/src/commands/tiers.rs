@@ -7,7 +7,7 @@ use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::command::{Sleep, Source};
 use crate::commands::settings::living;
 use crate::commands::volumes::RequestedVolume;
-use crate::commands::{deletion, terms, volumes};
+use crate::commands::{clones, deletion, terms, volumes};
 use crate::policy::VolumePolicy;
 use crate::records::VolumeRecord;
 use crate::tiering::obstacle;
@@ -93,6 +93,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         tier: Tier {
             warm_pool: old.policy.tier.warm_pool.clone(),
             is_asleep: true,
+            provenance: clones::provenance(old).filter(|_| sleep.keeps_provenance),
             first_group: Some(old.first_group().get()),
             ..Tier::default()
         },

@@ -56,7 +56,7 @@ impl Update {
         let protection: Protection = Protection {
             bin_s: self.bin_s.map_or(Some(None), |seconds| seconds.map(Some))?,
             points: self.points,
-            claim: None,
+            ..Protection::default()
         };
         let steps: [Option<Command>; 4] = [
             (change != PolicyChange::default()).then(|| MaintenanceCommand::SetPolicy { group, change }.into()),

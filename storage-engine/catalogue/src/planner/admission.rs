@@ -65,9 +65,6 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
 
 /// Admits a revert that writes so many bytes. What they replace stays in a snapshot.
 pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), String> {
-    if volume.origin.as_ref().is_some_and(|origin| !origin.is_whole()) {
-        return Err("it is still being flattened or restored: wait for that".to_owned());
-    }
     // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse it.
     let as_if_sound: Observation = Observation {
         failing: [].into(),

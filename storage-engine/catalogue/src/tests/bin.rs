@@ -158,3 +158,31 @@ fn places_come_from_the_tenant_that_holds_most() {
         [catalogue.bin()[1]]
     );
 }
+
+#[test]
+fn a_kept_snapshot_goes_with_its_last_holder() {
+    const ROUND: &str = "copy-1-1-0123456789abcdef";
+    for is_worker_first in [true, false] {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+        let snapshot: SnapshotId = add_snapshot(&mut catalogue, group, ROUND);
+        let kept: String = catalogue.snapshots[&(group, snapshot)].kept_name();
+        let mut names_after = |command: Command| {
+            run(&mut catalogue, &command).unwrap();
+            [ROUND, &kept].map(|name| {
+                catalogue
+                    .snapshot_by_name(group, name)
+                    .is_some_and(|own| own.phase == SnapshotPhase::Ready)
+            })
+        };
+        let by_user = |is_kept: bool| Command::Undo(UndoCommand::SetKept(group, snapshot, is_kept));
+        assert_eq!(names_after(by_user(true)), [true, true]);
+        let mut ends: [Command; 2] = [by_user(false), Command::Undo(UndoCommand::Disown(group, snapshot))];
+        ends.rotate_left(is_worker_first.into());
+        // A request may be proposed twice.
+        for _ in 0..2 {
+            assert_eq!(names_after(ends[0].clone()), [!is_worker_first, is_worker_first]);
+        }
+        assert_eq!(names_after(ends[1].clone()), [false, false]);
+    }
+}

@@ -176,6 +176,7 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
         TenancyCommand::Sleep(
             FIRST,
             Sleep {
+                keeps_provenance: true,
                 places: Vec::new(),
                 attempt,
                 backup: (format!("s3/first@{name}"), "hold".to_owned()),

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use cairn_api::client::{ClientId, HELD_GENERATION, STANDBY};
 use cairn_api::control as api;
 use cairn_api::ids::Epoch;
+use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::Handing;
 use tonic::Status;
 
 pub(super) use crate::peers::handing::{hand, holder_words};
 use crate::peers::survey::{Survey, survey};
-use crate::peers::{lookup, route};
+use crate::peers::{lookup, route, volume_state};
 use crate::state::Engine;
 
 /// Who opens an export, by the export's name.
@@ -93,6 +94,7 @@ pub(super) async fn attach(
     let catalogue = super::sleep::catalogue_for_use(engine, &request.name).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
     if before.is_none() && request.client != STANDBY {
+        volume_state::admit(engine, &catalogue, &request.name, Operation::Attach).await?;
         super::sharing::require_unshared(engine, volume).await?;
     }
     let handing = before.map_or_else(

@@ -7,13 +7,14 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::reserved::ASLEEP;
+use cairn_api::state::Operation;
 use cairn_catalogue::{Binned, Catalogue, Command, Protection, UndoCommand, VolumeRecord};
 use tonic::Status;
 
-use super::settings;
+use super::{settings, sharing};
 use crate::clock::now_unix_s;
 use crate::peers::purge::{entry, item};
-use crate::peers::{lookup, route, rules};
+use crate::peers::{route, rules, volume_state};
 use crate::state::Engine;
 
 /// A creation or a restore could not be completed in the bin.
@@ -75,7 +76,16 @@ pub(super) async fn undelete(
     engine: &Arc<Engine>,
     request: api::UndeleteRequest,
 ) -> Result<api::UndeleteReply, Status> {
-    rules::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    // The deletion has ended an export or a shared attachment only in the catalogue. Without a quorum, the next attachment does this.
+    if let Some(volume) = catalogue
+        .volumes
+        .get(&GroupId(request.volume_id))
+        .filter(|own| own.binned.is_some())
+        && let Err(status) = sharing::require_unshared(engine, volume).await
+    {
+        tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
+    }
     let command: UndoCommand = UndoCommand::Undelete(item(request.volume_id, request.snapshot_id), request.name);
     engine.meta.execute(&Command::Undo(command)).await?;
     engine.wake.notify_one();
@@ -84,11 +94,15 @@ pub(super) async fn undelete(
 
 /// On the meta leader.
 pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
-    let group: GroupId = lookup::volume(&*rules::catalogue_with(engine, Feature::Undo).await?, &request.name)?.group;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    let group: GroupId = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
+        .await?
+        .group;
     let change: Protection = Protection {
         bin_s: request.bin_s,
         points: request.recovery_points,
         claim: request.claim_manifest,
+        rewrite: None,
     };
     engine
         .meta

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::limits::VolumeLimits;
+use cairn_api::state::Operation;
 use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
@@ -18,7 +19,7 @@ use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_byt
 use super::{diff, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
-use crate::peers::{convert, lookup, pools};
+use crate::peers::{convert, lookup, pools, volume_state};
 use crate::state::Engine;
 
 /// What is asked for, with what the source says where the request does not.
@@ -94,7 +95,7 @@ pub(super) async fn plan(
 ) -> Result<Creation, Status> {
     let catalogue: &Catalogue = &turn.catalogue;
     let volume = match request.source_snapshot.as_str() {
-        "" => lookup::whole_volume(catalogue, &request.source_volume)?,
+        "" => lookup::volume(catalogue, &request.source_volume)?,
         _ => lookup::volume_or_kept(catalogue, &request.source_volume)?,
     };
     if volume.deleting {
@@ -118,6 +119,9 @@ pub(super) async fn plan(
     };
     if let Some(group) = existing(catalogue, &request.name, shape, wanted, Some(&asked.source))? {
         return Ok(Creation::Exists(group));
+    }
+    if asked.source.snapshot.is_none() {
+        volume_state::admit(engine, catalogue, &volume.name, Operation::Clone).await?;
     }
     let admit = |measured: Option<u64>| admission::clone(catalogue, &turn.seen, &asked.source, measured);
     if admit(None).is_err() {

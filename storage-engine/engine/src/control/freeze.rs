@@ -24,7 +24,7 @@ use super::snapshots;
 use super::tenants::admit_snapshots;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, rules};
+use crate::peers::{rules, volume_state};
 use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 use crate::state::attempts::SnapshotAttempt;
@@ -113,11 +113,8 @@ async fn around(
         return take.await;
     }
     check_snapshot_name(name).map_err(MetaError::from)?;
-    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let mut wanted: Vec<&VolumeRecord> = volumes
-        .iter()
-        .map(|volume| lookup::whole_volume(&catalogue, volume))
-        .collect::<Result<_, _>>()?;
+    let mut wanted: Vec<VolumeRecord> = volume_state::admit_snapshots(engine, volumes, name).await?.0;
+    let catalogue: Arc<Catalogue> = engine.meta.view();
     wanted.retain(|volume| {
         catalogue
             .snapshot_by_name(volume.group, name)
@@ -125,7 +122,7 @@ async fn around(
     });
     let locating: JoinSet<Result<Mounted, String>> = wanted
         .into_iter()
-        .map(|volume| locate(Arc::clone(engine), volume.clone()))
+        .map(|volume| locate(Arc::clone(engine), volume))
         .collect();
     let located: Vec<Result<Mounted, String>> = locating.join_all().await;
     require(mode, &located)?;

@@ -7,12 +7,13 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Credential, Export, PORTALS_MAX, Portal};
+use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, NodeRecord, Sharer, SharingChange, VolumeRecord};
 use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::sharing::{acquire, by_id, commit, fence, granted};
-use crate::peers::{lookup, rules};
+use crate::peers::{lookup, rules, volume_state};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
@@ -72,6 +73,7 @@ pub(super) async fn export(
         .await?;
         return Ok(api::IscsiTarget::default());
     }
+    volume_state::admit(engine, &catalogue, &request.name, Operation::Export).await?;
     let before: Option<&Export> = volume.sharing.iscsi.as_deref();
     let multipath: bool = before.map_or(request.multipath, |before| !before.portals.is_empty());
     if multipath != request.multipath && (request.multipath || !request.keep) {

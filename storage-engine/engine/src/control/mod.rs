@@ -32,6 +32,7 @@ mod replacements;
 mod replicas;
 mod restore;
 mod revert;
+mod rewrite;
 mod salvage;
 mod salvaged_copy;
 pub(crate) mod scrub;
@@ -218,7 +219,9 @@ impl Control for ControlService {
     }
 
     async fn export_volume(&self, request: Request<api::ExportVolumeRequest>) -> Reply<api::IscsiTarget> {
-        sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
+        if !request.get_ref().remove {
+            sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
+        }
         on_leader!(&self.engine, request, export_volume, |engine, request| iscsi::export(
             &engine, request
         ))

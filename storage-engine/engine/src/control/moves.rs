@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::{self, admission};
 use cairn_catalogue::{Catalogue, Command, Group, MaintenanceCommand, PlacementCommand, PolicyChange, VolumeRecord};
@@ -14,12 +15,13 @@ use tonic::Status;
 use super::admission::{Turn, turn};
 use super::{replicas, settings};
 use crate::meta::group::MetaError;
-use crate::peers::{lookup, pools, rules};
+use crate::peers::{lookup, pools, rules, volume_state};
 use crate::state::Engine;
 
 /// Begins a move, or calls one off.
 pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = rules::catalogue_with_permits(engine).await?;
+    volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?;
     let group = lookup::group(&catalogue, &asked.name)?;
     match (
         asked.pool.as_str(),

@@ -7,8 +7,9 @@ use cairn_api::features::Feature;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
 use cairn_api::ids::SnapshotId;
 use cairn_api::labels::ROLLOUT;
+use cairn_api::reserved::Owner;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::{Catalogue, Command, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, Outcome, Rewrite, SnapshotRecord, UndoCommand, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, CommandReply};
 use tonic::{Request, Response, Status};
 
@@ -51,10 +52,13 @@ async fn moments(leader: &Leader) -> Result<Vec<Moment>, Status> {
 
 /// By name, or else the last one before the first that is too late. So a leader whose clock was behind adds no later writes.
 pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> Result<Moment, Status> {
-    let (all, volume): (Vec<Moment>, &str) = (moments(leader).await?, &leader.volume.name);
-    if let Some(named) = all.iter().find(|(_, own)| own.name == name) {
+    let (mut all, volume): (Vec<Moment>, &str) = (moments(leader).await?, &leader.volume.name);
+    let keepable: Option<SnapshotId> = leader.catalogue.keepable(leader.volume.group, name).map(|own| own.id);
+    if let Some(named) = all.iter().find(|(id, own)| own.name == name || Some(*id) == keepable) {
         return Ok(named.clone());
     }
+    // No client has seen their content at their time.
+    all.retain(|(_, own)| !matches!(Owner::of(&own.name), Owner::PartialRound | Owner::Diverged));
     let hint: String = format!("see `cairn snapshot list {volume}` and `cairn volume points {volume}`");
     match unix_s {
         None => Err(Status::not_found(format!(
@@ -63,12 +67,39 @@ pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> 
         Some(time) if time > now_unix_s() + SKEW_S => Err(Status::invalid_argument(format!(
             "'{name}' is in the future. Times are in UTC, unless they have an offset such as +02:00"
         ))),
-        Some(time) => by_time(&all, time, now_unix_s()).cloned().map_err(|nearest| Status::not_found(match nearest {
-Some(nearest) => format!("no recovery point covers '{name}'. The last snapshot before it is '{nearest}': name that, or {hint}"),
-None => format!("it has no snapshot or recovery point as old as '{name}': {hint}"), })), }
+        Some(time) => {
+            let missing: String = match by_time(&all, time, now_unix_s()) {
+                Ok((_, last))
+                    if leader
+                        .volume
+                        .policy
+                        .protection
+                        .rewrite
+                        .is_some_and(|gap| crosses(gap, last.unix_s, time)) =>
+                {
+                    let why: &str = "because a standby takes none";
+                    format!(
+                        "no recovery point covers '{name}', {why}. Look in the other cluster, or name '{}'",
+                        last.name
+                    )
+                }
+                Ok(moment) => return Ok(moment.clone()),
+                Err(Some(last)) => {
+                    format!("no recovery point covers '{name}'. The last snapshot before it is '{last}'")
+                }
+                Err(None) => format!("it has no snapshot or recovery point as old as '{name}'"),
+            };
+            Err(Status::not_found(format!("{missing}: {hint}")))
+        }
+    }
 }
 
-/// Points give way oldest first. So behind one that is still there, a gap in the last day means that nothing was written.
+/// Whether a copy may have changed the volume between a moment and a later time.
+const fn crosses(gap: Rewrite, moment: u64, time: u64) -> bool {
+    moment < time && moment < gap.until_unix_s && gap.from_unix_s < time
+}
+
+/// Points give way oldest first. So behind one that is still there, a gap in the last day means that no client has written.
 fn by_time(all: &[Moment], time: u64, now: u64) -> Result<&Moment, Option<&str>> {
     let earlier: &[Moment] = &all[..all.iter().take_while(|(_, own)| own.unix_s <= time).count()];
     let last: &Moment = earlier.last().ok_or(None)?;
@@ -137,17 +168,24 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
         "volume '{}' has no recovery point '{}'",
         volume.name, request.name
     ));
-    let point: Point = Point::named(&request.name).ok_or_else(|| gone.clone())?;
-    let kept: api::Snapshot = snapshots::make(
-        engine,
-        volume,
-        (
-            &Command::Undo(UndoCommand::Keep(volume.group, point.id())),
-            api::Actor::Unspecified,
-        ),
-        gone,
-    )
-    .await?;
+    let keepable: Option<&SnapshotRecord> = catalogue.keepable(volume.group, &request.name);
+    let command: UndoCommand = match (
+        Point::named(&request.name),
+        keepable.or_else(|| catalogue.snapshot_by_name(volume.group, &request.name)),
+    ) {
+        (Some(point), _) => UndoCommand::Keep(volume.group, point.id()),
+        (None, Some(own))
+            if own.kept_name() == request.name && rules::are_known(engine, &catalogue, Feature::History) =>
+        {
+            UndoCommand::SetKept(volume.group, own.id, true)
+        }
+        (None, _) => return Err(gone),
+    };
+    let outcome: Outcome = engine.meta.execute(&Command::Undo(command)).await?;
+    let kept: api::Snapshot = api::Snapshot {
+        name: request.name,
+        ..snapshots::until_taken(engine, volume, outcome, gone).await?
+    };
     Some(kept)
         .filter(|kept| kept.state() == api::SnapshotState::Ready)
         .ok_or_else(|| Status::unavailable("the volume's leader has not kept the point yet"))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId, ReplicaId};
+use cairn_api::state::Operation;
 use cairn_catalogue::limits::check_replicas;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission;
@@ -17,7 +18,7 @@ use super::admission::{Turn, turn};
 use super::{overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{lookup, pools, rules, survey};
+use crate::peers::{lookup, pools, rules, survey, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: plans it. The engines carry it out, and I/O goes on.
@@ -25,7 +26,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let wanted = usize::try_from(request.replicas).unwrap_or(usize::MAX);
     check_replicas(wanted).map_err(refuse)?;
     let catalogue = engine.meta.barrier().await?;
-    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Change).await?;
     let had: usize = volume.replicas_wanted();
     if had != wanted {
         rules::check(engine, Feature::ReplicaCounts).await?;

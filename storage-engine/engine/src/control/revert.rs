@@ -6,11 +6,15 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::history::{Point, Revert};
-use cairn_api::ids::SnapshotId;
+use cairn_api::ids::{Epoch, SnapshotId};
+use cairn_api::state::Operation;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, Command, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_catalogue::{
+    Catalogue, Command, Outcome, SnapshotCommand, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand,
+    VolumeRecord, carry_out, decide,
+};
 use cairn_core::event::{ChangesRequest, Command as CoreCommand, CommandReply, Handing, HistoryStep};
 use cairn_core::map::ChangeKind;
 use cairn_core::membership::generation_of;
@@ -22,7 +26,7 @@ use super::volume_leader::{self, Found, Leader};
 use super::{attach, points, sharing, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, observe, on_leader, route, rules};
+use crate::peers::{lookup, observe, on_leader, route, rules, volume_state};
 use crate::state::Engine;
 
 /// How long one page of a plan is worked on.
@@ -46,6 +50,13 @@ pub(super) async fn plan(
         volume_id: leader.volume.group.get(),
         ..api::RevertPlan::default()
     };
+    // A worker may delete its snapshot at any time, so that is kept like a point.
+    if let Some(own) = leader.catalogue.snapshots.get(&(leader.volume.group, to))
+        && own.owner().is_worker()
+        && rules::are_known(engine, &leader.catalogue, Feature::History)
+    {
+        (plan.to, plan.is_point) = (own.kept_name(), !own.is_kept);
+    }
     let begun: Instant = Instant::now();
     loop {
         let wanted: ChangesRequest = ChangesRequest {
@@ -65,7 +76,12 @@ pub(super) async fn plan(
         }
         plan.next_byte = part.next.map_or(0, |next| next.0 * BLOCK_BYTES);
         if plan.next_byte == 0 {
-            plan.obstacle = obstacle(engine, &leader, asked.write_bytes.saturating_add(plan.write_bytes)).await;
+            let write_bytes: u64 = asked.write_bytes.saturating_add(plan.write_bytes);
+            let verdict: Result<(), Status> = dry_run(engine, &leader, write_bytes, plan.is_point).await;
+            plan.obstacle = verdict
+                .err()
+                .map(|refusal| refusal.message().to_owned())
+                .unwrap_or_default();
         }
         if plan.next_byte == 0 || begun.elapsed() >= PAGE_TIME {
             return Ok(Response::new(plan));
@@ -73,11 +89,62 @@ pub(super) async fn plan(
     }
 }
 
-async fn obstacle(engine: &Arc<Engine>, Leader { catalogue, volume, .. }: &Leader, write_bytes: u64) -> String {
+async fn dry_run(engine: &Arc<Engine>, leader: &Leader, write_bytes: u64, keeps_target: bool) -> Result<(), Status> {
+    let Leader { catalogue, volume, .. } = leader;
+    admit(engine, catalogue, volume, keeps_target).await?;
     let seen: Observation = observe::everything(engine, catalogue).await;
-    admission::revert(catalogue, &seen, volume, write_bytes)
-        .err()
-        .unwrap_or_default()
+    admission::revert(catalogue, &seen, volume, write_bytes).map_err(Status::failed_precondition)
+}
+
+/// Checks the volume's state, and that its limits allow all the snapshots that the revert adds.
+async fn admit(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    keeps_target: bool,
+) -> Result<(), Status> {
+    volume_state::admit(engine, catalogue, &volume.name, Operation::Revert).await?;
+    let mut after: Catalogue = catalogue.clone();
+    for _ in 0..=u8::from(keeps_target) {
+        let trial: SnapshotCommand = SnapshotCommand::Create {
+            group: volume.group,
+            name: format!("trial-{}", uuid::Uuid::new_v4()),
+            created_unix_s: 0,
+        };
+        let (_, changes) = decide(&after, &Command::Snapshot(trial)).map_err(route::refuse)?;
+        carry_out(&mut after, catalogue.applied, &changes);
+    }
+    Ok(())
+}
+
+/// A request that names an existing snapshot repeats the revert which began with it. That holds only while nobody can have written.
+async fn admit_repetition(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    undo: &SnapshotRecord,
+) -> Result<(), Status> {
+    let taken = |why: &str| {
+        Status::already_exists(format!(
+            "snapshot '{}' {why}: delete it, or choose another name with --undo-snapshot",
+            undo.name
+        ))
+    };
+    if !matches!(undo.kind, SnapshotKind::BeforeRevert(target) if target != undo.id) {
+        return Err(taken("already exists"));
+    }
+    if undo.phase != SnapshotPhase::Ready || !rules::are_known(engine, catalogue, Feature::History) {
+        return Ok(());
+    }
+    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    let leader: &api::ReplicaStatus = volume_state::leader(volume, &seen)?;
+    let running: Option<Revert> = leader.holder.parse().ok().and_then(Revert::of_holder);
+    if leader.epoch > undo.reverted_epoch && running.is_none_or(|revert| revert.begun != undo.index) {
+        return Err(taken(
+            "is of an earlier revert, and the volume may have been written since",
+        ));
+    }
+    Ok(())
 }
 
 /// On the meta leader.
@@ -92,15 +159,21 @@ pub(super) async fn revert(
             "the volume was deleted, and another one has its name",
         ));
     }
-
-    if catalogue
-        .snapshot_by_name(volume.group, &request.undo_snapshot)
-        .is_none()
-    {
-        require_detached(engine, &catalogue, volume).await?;
+    let mut reverted_epoch: u64 = 0;
+    if let Some(undo) = catalogue.snapshot_by_name(volume.group, &request.undo_snapshot) {
+        admit_repetition(engine, &catalogue, volume, undo).await?;
+    } else {
+        // A client only asks for the check before it keeps a point.
+        admit(engine, &catalogue, volume, request.to.is_empty()).await?;
         let turn: Turn<'_> = turn(engine).await?;
         admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes)
             .map_err(Status::failed_precondition)?;
+        drop(turn);
+        let detached: Epoch = require_detached(engine, &catalogue, volume).await?;
+        if rules::are_known(engine, &catalogue, Feature::History) {
+            // The revert attaches the volume, and detaches it again.
+            reverted_epoch = detached.next().next().get();
+        }
     }
     if request.to.is_empty() {
         return Ok(api::RevertProgress::default());
@@ -111,16 +184,12 @@ pub(super) async fn revert(
         target,
         name: request.undo_snapshot.clone(),
         unix_s: now_unix_s(),
+        reverted_epoch,
     };
     let refused: Status =
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
-    snapshots::make(
-        engine,
-        volume,
-        (&Command::Undo(command), api::Actor::Unspecified),
-        refused,
-    )
-    .await?;
+    let outcome: Outcome = engine.meta.execute(&Command::Undo(command)).await?;
+    snapshots::until_taken(engine, volume, outcome, refused).await?;
     progress(
         engine,
         api::GetSnapshotRequest {
@@ -132,7 +201,7 @@ pub(super) async fn revert(
 }
 
 /// The attachment of a holder that is gone ends here.
-async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
+async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Epoch, Status> {
     sharing::require_unshared(engine, volume).await?;
     match attach::hand(engine, volume, Handing::detach(false)).await {
         Err(status) if status.code() == Code::FailedPrecondition => {
@@ -143,7 +212,7 @@ async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &
                 "it must be unmounted and disconnected, and is attached to {holder}"
             )))
         }
-        result => result.map(drop),
+        result => result,
     }
 }
 

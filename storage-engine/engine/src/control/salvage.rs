@@ -155,7 +155,7 @@ async fn further_consequences(
 
 /// The survivor keeps a holder that rewrites the volume, whatever has become of that on the other replicas.
 fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: NodeId, node: &str) -> Option<String> {
-    if salvaged_copy::is_worker(holder) {
+    if cairn_api::client::is_worker(holder) {
         return Some(format!(
             "The replica on {node} is fenced by a copy, and may hold half a round. It stays fenced until `cairn copy run` or `cairn copy release` has seen to that."
         ));

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_api::client::{ClientId, is_standby};
+use cairn_api::client::is_worker;
 use cairn_api::control::Actor;
 use cairn_api::features::Feature;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::GroupId;
 use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
 use cairn_catalogue::{Catalogue, LABELS_MAX, Update, VolumeRecord};
 use cairn_core::event::Member;
@@ -19,11 +19,6 @@ use super::update;
 use crate::peers::rules;
 use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
-
-/// Whether a holder may be writing a round.
-pub(super) fn is_worker(holder: NodeId) -> bool {
-    is_standby(holder) && holder != ClientId::EXPIRED_LEASE.to_holder()
-}
 
 fn was_copied(volume: &VolumeRecord) -> bool {
     [COPY, COPY_LEFT]

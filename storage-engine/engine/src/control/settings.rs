@@ -4,20 +4,27 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
+use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, LimitChange, VolumeRecord};
 use tonic::Status;
 
 use super::{exempt, overcommit};
-use crate::peers::{lookup, survey};
+use crate::peers::{survey, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: raises the size in the catalogue. The engine whose replica leads the volume's group does the rest.
 pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = engine.meta.barrier().await?;
-    let group = lookup::volume(&catalogue, &request.name)?.group;
+    let group = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
+        .await?
+        .group;
     let size_bytes = request.size_bytes;
+    // A standby has to follow its primary, or a failover would stop half way.
     let growth = |view: &Catalogue| {
-        let volume: &VolumeRecord = view.volumes.get(&group)?;
+        let volume: &VolumeRecord = view
+            .volumes
+            .get(&group)
+            .filter(|_| request.actor() != api::Actor::Cairn)?;
         let bytes: u64 = size_bytes.saturating_sub(volume.size_bytes);
         Some((
             view.pool_of(volume).to_owned(),
@@ -34,7 +41,9 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
 /// On the meta leader: changes what a volume may be asked for. Gateways hear of it from their engines.
 pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = engine.meta.barrier().await?;
-    let group = lookup::volume(&catalogue, &request.name)?.group;
+    let group = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
+        .await?
+        .group;
     let some = |value: u64| (value > 0).then_some(value);
     let change = LimitChange {
         iops: request.iops.map(some),

@@ -7,12 +7,13 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId};
+use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, Handing};
 use tonic::{Code, Request, Response, Status};
 
 use super::attach::{self, hand};
-use crate::peers::{lookup, on_leader, route, rules};
+use crate::peers::{lookup, on_leader, route, rules, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: commits a change, and returns the volume after it.
@@ -97,7 +98,7 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
         0 => rules::catalogue_with(engine, Feature::Sharing).await?,
         _ => engine.meta.barrier().await?,
     };
-    let before: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let before: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Share).await?;
     let own: Option<&Sharer> = before.sharing.clients().find(|own| own.name == request.client);
     if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {
         return Err(attach::outdated(&request, own.generation));

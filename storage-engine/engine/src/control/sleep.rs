@@ -7,6 +7,7 @@ use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
+use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
 use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
@@ -19,7 +20,7 @@ use super::{create, settings};
 use crate::peers::handing::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{lookup, on_leader, pools, route, rules};
+use crate::peers::{lookup, on_leader, pools, route, rules, volume_state};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
 
@@ -33,10 +34,11 @@ async fn order(
     traffic: &ClusterTraffic,
 ) -> Result<(api::SleepOrder, u64), Status> {
     let text = |why: &str| format!("volume '{}' cannot sleep, since {why}", volume.name);
+    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    volume_state::of(catalogue, volume, &seen).admit(Operation::Sleep, &volume.name)?;
     if let Some(why) = tiering::obstacle(catalogue, volume) {
         return Err(Status::failed_precondition(text(why)));
     }
-    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
     let (_, status) = survey::leader_of(volume, &seen)
         .filter(|_| traffic.has_all_engines)
         .ok_or_else(|| Status::unavailable(text("an engine does not answer")))?;
@@ -203,6 +205,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
                 restore_bytes: request.restore_bytes,
                 encryption: None,
                 places: Vec::new(),
+                keeps_provenance: rules::are_known(engine, &catalogue, Feature::History),
             },
         )
         .await
@@ -277,6 +280,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
             restore_bytes: policy.restore_bytes,
             encryption: None,
             places,
+            keeps_provenance: policy.tier.provenance.is_some(),
         },
     )
     .await

@@ -1,10 +1,13 @@
 //! Snapshots: create, list, show, delete.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::reserved::Owner;
+use cairn_api::state::Access;
 use cairn_catalogue::bin::snapshots_max;
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{
@@ -14,12 +17,12 @@ use cairn_catalogue::{
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{bin, hung};
+use super::{bin, exempt, hung, rewrite};
 use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route};
+use crate::peers::{lookup, route, volume_state};
 use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
@@ -42,30 +45,36 @@ pub(super) fn find<'a>(
 /// On the meta leader: commits, and waits until the volume's leader has made it.
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     check_snapshot_name(&request.name).map_err(MetaError::from)?;
-    let catalogue = engine.meta.barrier().await?;
-    let volume = lookup::whole_volume(&catalogue, &request.volume)?.clone();
+    if Owner::of(&request.name) == Owner::PartialRound {
+        rewrite::begin(engine, &request.volume).await?;
+    }
+    let (volumes, turn) =
+        volume_state::admit_snapshots(engine, std::slice::from_ref(&request.volume), &request.name).await?;
+    let volume: &VolumeRecord = &volumes[0];
     let command = SnapshotCommand::Create {
         group: volume.group,
         name: request.name.clone(),
         created_unix_s: now_unix_s(),
     };
-    make(
+    let outcome: Outcome = exempt::execute(engine, &Command::Snapshot(command), request.actor()).await?;
+    drop(turn);
+    until_taken(
         engine,
-        &volume,
-        (&Command::Snapshot(command), request.actor()),
+        volume,
+        outcome,
         Status::not_found("the snapshot was deleted meanwhile"),
     )
     .await
 }
 
-/// Commits the request for a snapshot, and waits a little. Fails with `gone` if it is deleted meanwhile.
-pub(super) async fn make(
+/// Waits a little for the snapshot that a command has asked for. Fails with `gone` if it is deleted meanwhile.
+pub(super) async fn until_taken(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
-    (command, actor): (&Command, api::Actor),
+    outcome: Outcome,
     gone: Status,
 ) -> Result<api::Snapshot, Status> {
-    let Outcome::Snapshot(id) = super::exempt::execute(engine, command, actor).await? else {
+    let Outcome::Snapshot(id) = outcome else {
         return Err(Status::internal("a snapshot was created without a number"));
     };
     let deadline = Instant::now() + PATIENCE;
@@ -121,8 +130,10 @@ pub(super) async fn list(
             let space = space_of(&catalogue, volume, &survey);
             let snapshots = catalogue.snapshots_of(volume.group).filter(|snapshot| !snapshot.hidden);
             snapshots
+                .flat_map(|snapshot| [Some(Cow::Borrowed(snapshot)), snapshot.as_kept().map(Cow::Owned)])
+                .flatten()
                 .filter(|snapshot| is_named(&snapshot.name))
-                .map(|snapshot| convert::snapshot(&catalogue, volume, snapshot, &space))
+                .map(|snapshot| convert::snapshot(&catalogue, volume, &snapshot, &space))
                 .collect::<Vec<_>>()
         })
         .collect())
@@ -138,7 +149,11 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
     Ok(convert::snapshot(
         &catalogue,
         volume,
-        snapshot,
+        snapshot
+            .as_kept()
+            .as_ref()
+            .filter(|kept| kept.name == request.name)
+            .unwrap_or(snapshot),
         &space_of(&catalogue, volume, &survey),
     ))
 }
@@ -150,11 +165,25 @@ pub(super) async fn delete(
 ) -> Result<api::DeleteSnapshotReply, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
-    let key = (volume.group, find(&catalogue, volume, &request.name)?.id);
+    let record: &SnapshotRecord = find(&catalogue, volume, &request.name)?;
+    let key = (volume.group, record.id);
     let (group, snapshot) = key;
+    let is_second_name: bool = record.name != request.name;
+    // Workers always bypass the bin.
+    if !(request.now || is_second_name || volume.hidden)
+        && catalogue.last_round(group) == Some(record)
+        && volume_state::current(engine, &catalogue, volume).await?.access == Access::Fenced
+    {
+        return Err(Status::failed_precondition(format!(
+            "snapshot '{}' has the last complete round of standby volume '{}', which a promotion or a release needs: leave it to the copy, or delete it with --now",
+            record.name, volume.name
+        )));
+    }
     let binned: Option<Binned> =
         bin::stay(engine, &catalogue, volume).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
     let command: Command = match binned {
+        _ if is_second_name => Command::Undo(UndoCommand::SetKept(group, snapshot, false)),
+        _ if record.is_kept => Command::Undo(UndoCommand::Disown(group, snapshot)),
         Some(binned) => Command::Undo(UndoCommand::Bin {
             item: Item {
                 group,
@@ -172,9 +201,8 @@ pub(super) async fn delete(
         engine
             .meta
             .view()
-            .snapshots
-            .get(&key)
-            .is_some_and(|snapshot| !snapshot.hidden)
+            .snapshot_by_name(group, &request.name)
+            .is_some_and(|own| own.id == snapshot)
     };
     while is_there() && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;

@@ -7,7 +7,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
 use cairn_api::reason::Reason;
-use cairn_api::reserved::is_for_backup;
+use cairn_api::reserved::Owner;
 use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::quota::{self, Use};
 use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeKey, VolumeRecord};
@@ -37,7 +37,7 @@ pub(super) async fn set_quota(
 }
 
 fn has_snapshots(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
-    !volume.deleting && catalogue.snapshots_of(volume.group).any(snapshot_space::is_tenants)
+    !volume.deleting && catalogue.snapshots_of(volume.group).any(|own| own.is_users())
 }
 
 /// Surveys the volumes whose snapshots count for a tenant, or for any.
@@ -130,7 +130,7 @@ pub(super) async fn list(
 /// Refuses new snapshots of a tenant whose snapshots keep too much.
 pub(super) async fn admit_snapshots(engine: &Arc<Engine>, volumes: &[String], name: &str) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
-    if view.accounts.quotas.is_empty() || is_for_backup(name) {
+    if view.accounts.quotas.is_empty() || Owner::of(name).is_worker() {
         return Ok(());
     }
     let new = volumes

@@ -6,6 +6,7 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control::{self as api, Actor};
 use cairn_api::features::Feature;
 use cairn_api::spec::{Mutability, SETTINGS, Storage, VolumeSpec};
+use cairn_api::state::Operation;
 use cairn_catalogue::planner::{admission, record_of};
 use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord, decide};
 use tonic::Status;
@@ -15,7 +16,7 @@ use super::{exempt, settings, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, lookup, rules};
+use crate::peers::{convert, rules, volume_state};
 use crate::state::Engine;
 
 /// Serves `UpdateVolume`.
@@ -81,7 +82,7 @@ async fn apply(
     standby_token: Option<u64>,
 ) -> Result<api::Volume, Status> {
     let catalogue: Arc<Catalogue> = rules::catalogue_with_permits(engine).await?;
-    let volume: &VolumeRecord = lookup::volume(&catalogue, name)?;
+    let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, name, Operation::Change).await?;
     let update: Update = Update::new(volume.group, &volume.policy.terms, change);
     let mut zone_turn: Option<Turn<'_>> = None;
     if update.bin_s.is_some() || update.points.is_some() {
@@ -121,17 +122,13 @@ async fn confirm_worker(
     let worker: ClientId =
         ClientId::new(STANDBY, token).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-    match survey::leader_of(volume, &seen) {
-        Some((_, leader)) if leader.holder == worker.to_holder().to_string() => Ok(Actor::Cairn),
-        Some(_) => Err(Status::aborted(format!(
+    if volume_state::leader(volume, &seen)?.holder != worker.to_holder().to_string() {
+        return Err(Status::aborted(format!(
             "volume '{}' was fenced again, or promoted",
             volume.name
-        ))),
-        None => Err(Status::unavailable(format!(
-            "volume '{}' has no leader now",
-            volume.name
-        ))),
+        )));
     }
+    Ok(Actor::Cairn)
 }
 
 /// Commits an update as one command. That is an older one where it suffices, so that the log stays readable for the previous release.

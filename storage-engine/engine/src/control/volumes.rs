@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::reason::Reason;
+use cairn_api::state::{Operation, Role, Verdict};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
 use cairn_core::event::Handing;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{attach, bin};
-use crate::peers::{lookup, route, rules, survey};
+use crate::peers::{lookup, route, rules, survey, volume_state};
 use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
@@ -123,7 +124,15 @@ pub(super) async fn delete(
     while is_there(volume.group) && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
     }
+    let warning: String = match volume_state::of(&catalogue, &volume, &survey::Survey::default()).role {
+        Role::None => String::new(),
+        Role::Primary | Role::Standby => format!(
+            "volume '{}' was part of a copy. If this cluster is its primary, no round is sent until you undelete the volume, or leave it out with `cairn copy set`",
+            volume.name
+        ),
+    };
     Ok(api::DeleteVolumeReply {
+        warning,
         binned_until_unix_s: binned.map_or(0, |binned| binned.until_unix_s),
     })
 }
@@ -144,7 +153,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
              wait until it serves"
         )));
     }
-    if message.attached_to.is_empty() {
+    if volume_state::of(catalogue, volume, &survey).admit(Operation::Delete, name)? != Verdict::Idle {
         return Ok(());
     }
     // The attachment of a holder that is gone ends here; that of a live one is refused.

@@ -8,6 +8,8 @@ use std::path::Path;
 
 use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
+use cairn_api::reserved::Owner;
+use cairn_api::state::{Content, Operation, State};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::SnapshotRecord;
 use cairn_client::{Failure, Kind};
@@ -22,6 +24,10 @@ const RISK_OF_SNAPSHOT: &str =
     "this is one replica, which may lack the volume's last acknowledged writes; a snapshot that it has is complete";
 const RISK_OF_CIPHERTEXT: &str = "no catalogue that was found knows this volume. If it is encrypted, the image is ciphertext and not its \
      data: give --catalogue to be sure";
+const RISK_OF_PARTIAL: &str =
+    "a copy took this snapshot while it applied a round, so it may be a mixture of two rounds";
+const RISK_OF_UNNAMED: &str = "this is a standby, and no catalogue names its last snapshot, so it may be a mixture of two rounds: give \
+     --catalogue to be sure";
 const NAME_A_CATALOGUE: &str =
     "give a number, or --catalogue with the data_dir of any engine or a disk with a member of the meta group";
 
@@ -174,13 +180,16 @@ impl<'a> Contents<'a> {
         let volume: &Volume = self.replica(self.group(word)?, region)?;
         let snapshot: Option<&Snapshot> = snapshot.map(|word| self.snapshot(volume, word)).transpose()?;
         let (group, region): (GroupId, &'a Region<'a>) = (volume.volume_id, &self.regions[usize::from(volume.region)]);
-        self.refuse_half_reverted(region, volume, snapshot)?;
-        snapshot.map_or_else(|| self.refuse_half_a_round(region, volume), |_| Ok(()))?;
+        let doubt: Option<&str> = match snapshot {
+            Some(own) => (own.name.as_deref().map(Owner::of) == Some(Owner::PartialRound)).then_some(RISK_OF_PARTIAL),
+            None => self.admit_present_content(region, volume)?,
+        };
         let image: Option<Image<'a>> = region.image(group, snapshot.map(|own| own.snapshot_id));
         let sizes = self.catalogues.records(group).map(|record| record.size_bytes);
         let catalogued_bytes: Option<u64> = sizes.max().filter(|_| snapshot.is_none());
         let mut caveats: Vec<String> =
             Vec::from_iter(volume.encrypted.is_none().then(|| RISK_OF_CIPHERTEXT.to_owned()));
+        caveats.extend(doubt.map(str::to_owned));
         caveats.extend(volume.deleted.then(|| "the volume was deleted".to_owned()));
         let copies = self.catalogues.all.iter();
         let newest = copies
@@ -285,44 +294,59 @@ impl<'a> Contents<'a> {
         }
     }
 
-    fn refuse_half_reverted(
-        &self,
-        region: &Region<'_>,
-        volume: &Volume,
-        snapshot: Option<&Snapshot>,
-    ) -> Result<(), Failure> {
-        let target: Option<SnapshotId> = region
-            .replicas
-            .get(&volume.volume_id)
-            .and_then(|replica| replica.history().revert_target());
-        target.filter(|_| snapshot.is_none()).map_or(Ok(()), |id| {
-            Err(self.refuse(
-                Kind::Precondition,
-                &format!("{} was in the middle of a revert", volume.title()),
-                &format!("add @id:{id} for the content that it was to get"),
-            ))
-        })
-    }
-
-    /// A standby has a snapshot of each complete round. If it differs from the last of them, the next was being applied.
-    fn refuse_half_a_round(&self, region: &'a Region<'a>, volume: &Volume) -> Result<(), Failure> {
-        let group: GroupId = volume.volume_id;
-        let history: Option<History> = region.replicas.get(&group).map(|replica| replica.history());
-        let Some(history) = history.filter(History::is_standby) else {
-            return Ok(());
+    /// Refuses content that is a mixture of two instants, and names a snapshot instead. Returns a caveat if it cannot tell.
+    fn admit_present_content(&self, region: &'a Region<'a>, volume: &Volume) -> Result<Option<&'static str>, Failure> {
+        let Some(history) = region.replicas.get(&volume.volume_id).map(|replica| replica.history()) else {
+            return Ok(None);
         };
-        let remedy: String = match history.snapshots().last() {
-            Some(last) => {
-                let images = region.image(group, None).zip(region.image(group, Some(last.id)));
-                if images.is_some_and(|(now, round)| now.is_same_as(&round)) {
-                    return Ok(());
-                }
-                format!("add @id:{} for its last complete round", last.id)
+        let is_same = |own: &Snapshot| {
+            let images = region
+                .image(volume.volume_id, None)
+                .zip(region.image(volume.volume_id, Some(own.snapshot_id)));
+            images.is_some_and(|(now, then)| now.is_same_as(&then))
+        };
+        let newest = |owner: Owner| {
+            volume
+                .snapshots
+                .iter()
+                .rfind(|own| own.name.as_deref().map(Owner::of) == Some(owner))
+        };
+        let round: Option<&Snapshot> = newest(Owner::Round);
+        // A volume that is falling asleep is fenced too, after its backup.
+        let complete: [Option<&Snapshot>; 2] = [round.or_else(|| newest(Owner::Backup)), newest(Owner::Diverged)];
+        let unnamed: Option<&Snapshot> = volume.snapshots.last().filter(|own| own.name.is_none());
+        let (content, what, remedy): (Content, &str, String) = match history.revert_target() {
+            Some(id) => (
+                Content::Reverting,
+                "a revert",
+                format!("add @id:{id} for the content that it was to get"),
+            ),
+            None if !history.is_standby() || complete.into_iter().flatten().any(is_same) => Default::default(),
+            None if unnamed.is_some_and(is_same) => return Ok(Some(RISK_OF_UNNAMED)),
+            None => {
+                let remedy: String = match (round, unnamed) {
+                    (Some(last), _) => format!("add @id:{} for its last complete round", last.snapshot_id),
+                    (None, Some(_)) => format!("export the snapshot of its last complete round: {NAME_A_CATALOGUE}"),
+                    (None, None) => {
+                        "it has no complete round: export the copy's primary, or restore a backup".to_owned()
+                    }
+                };
+                (Content::ApplyingRound, "a round, as the standby of a copy", remedy)
             }
-            None => "it has no complete round: export the copy's primary, or restore a backup".to_owned(),
         };
-        let what: String = format!("{} is a standby, and was in the middle of a round", volume.title());
-        Err(self.refuse(Kind::Precondition, &what, &remedy))
+        match (State {
+            content,
+            ..State::default()
+        })
+        .admit(Operation::DiskExport, "")
+        {
+            Ok(_) => Ok(None),
+            Err(_) => Err(self.refuse(
+                Kind::Precondition,
+                &format!("{} was in the middle of {what}", volume.title()),
+                &remedy,
+            )),
+        }
     }
 
     fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {

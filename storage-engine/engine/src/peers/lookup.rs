@@ -8,22 +8,6 @@ pub(crate) fn volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Vol
     catalogue.volume_by_name(name).ok_or_else(|| unknown(name))
 }
 
-/// A volume that is to be copied, which it cannot be while it is restored.
-pub(crate) fn whole_volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
-    let found: &VolumeRecord = volume(catalogue, name)?;
-    if found.policy.tier.is_asleep {
-        return Err(Status::failed_precondition(format!(
-            "volume '{name}' is asleep in a backup: use it, or run `cairn volume wake {name}`"
-        )));
-    }
-    if found.is_restoring() {
-        return Err(Status::failed_precondition(format!(
-            "volume '{name}' is being restored from a backup: wait for that, or ask for the same restore again if it was interrupted"
-        )));
-    }
-    Ok(found)
-}
-
 /// A volume whose snapshots are asked for: it may be deleted, and they not.
 pub(crate) fn volume_or_kept<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
     catalogue.volume_or_kept(name).ok_or_else(|| unknown(name))

@@ -38,3 +38,4 @@ pub(crate) mod rules;
 pub(crate) mod snapshot_space;
 pub mod survey;
 pub(crate) mod traffic;
+pub(crate) mod volume_state;

@@ -5,18 +5,15 @@
 
 use cairn_api::control::ReplicaStatus;
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_api::reserved::is_for_backup;
 use cairn_catalogue::{Catalogue, SnapshotRecord};
-
-/// Whether a tenant's quota counts this snapshot.
-pub(crate) fn is_tenants(snapshot: &SnapshotRecord) -> bool {
-    !snapshot.hidden && !is_for_backup(&snapshot.name)
-}
 
 /// Without the bin, recovery points and the snapshots of backups.
 pub(crate) fn for_quota(catalogue: &Catalogue, group: GroupId, leader: &ReplicaStatus) -> u64 {
     kept(leader, |id| {
-        catalogue.snapshots.get(&(group, id)).is_some_and(is_tenants)
+        catalogue
+            .snapshots
+            .get(&(group, id))
+            .is_some_and(SnapshotRecord::is_users)
     })
 }
 

@@ -31,7 +31,7 @@ use tonic::Status;
 use super::hold;
 use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
-use crate::peers::{convert, lookup};
+use crate::peers::{convert, volume_state};
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
@@ -83,11 +83,8 @@ async fn attempt(
     engine: &Arc<Engine>,
     request: &api::CreateSnapshotsTogetherRequest,
 ) -> Result<Vec<api::Snapshot>, Failure> {
-    let catalogue = engine.meta.barrier().await.map_err(Status::from)?;
-    let mut wanted = Vec::new();
-    for name in &request.volumes {
-        wanted.push(lookup::whole_volume(&catalogue, name)?.clone());
-    }
+    let (wanted, turn) = volume_state::admit_snapshots(engine, &request.volumes, &request.name).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.view();
     let groups: Vec<GroupId> = wanted.iter().map(|volume| volume.group).collect();
     let attempt = engine.snapshot_attempts.begin();
     let token = attempt.token();
@@ -103,6 +100,7 @@ async fn attempt(
         Err(error) if is_going(&catalogue, &wanted, &request.name) => return Err(Failure::Again(error.to_string())),
         Err(error) => return Err(Status::from(error).into()),
     }
+    drop(turn);
     let records = records(engine, &wanted, &request.name);
     let is_others = |record: &SnapshotRecord| record.together.is_none_or(|together| together.token != token);
     if records.iter().any(is_others) {

@@ -26,9 +26,8 @@ pub(super) struct Replication {
 }
 
 impl Volume {
-    /// Initiators log in again automatically, with caches of content that may be replaced: a fence ends the export.
-    fn fence(&mut self) {
-        (self.holder, self.is_exported) = (Holder::Fence, false);
+    const fn fence(&mut self) {
+        self.holder = Holder::Fence;
     }
 
     fn unfence(&mut self, role: Role) {
@@ -170,6 +169,8 @@ impl Model {
             }
             require(volume.data.is_encrypted || !data.is_encrypted)?;
             copy.is_regular &= volume.role != Role::None;
+            // Initiators log in again automatically, with caches of the content that is replaced.
+            volume.is_exported = false;
             volume.data.image.overwrite(&data.image);
             (volume.data.settings, volume.data.has_full_labels) = (data.settings, data.has_full_labels);
             (volume.role, volume.was_copied, copy.has_standby) = (Role::Standby, true, true);

@@ -1,4 +1,4 @@
-//! The states that a step meets. They name the cells of the coverage table, and the circumstances of known faults.
+//! The states that a step meets. They name the cells of the coverage table.
 
 use std::collections::BTreeSet;
 

@@ -61,7 +61,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     tests(Part::Backups, "copy-failovers", "backups", &["failovers::"]).needs(&[Clients, S3]).environment(&[("CAIRN_EVERY_STEP", "1")]),
     tests(Part::Csi, "freezes", "csi", &["freeze::frozen_snapshots"]).needs(&[Clients]).environment(&[("CAIRN_FREEZES", "200")]),
     form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
-    form(Part::Lifecycle, "lifecycle", Program(LIFECYCLE, &["lifecycle", "--seeds", "200", "--allow-known"]))
+    form(Part::Lifecycle, "lifecycle", Program(LIFECYCLE, &["lifecycle", "--seeds", "200"]))
         .fresh_seed("--start").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Sim, "sim", Simulator(&["--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-control-plane", Simulator(&["--control-plane", "--minutes", "60"])).fresh_seed("--start"),

@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use cairn_api::reserved::DIVERGED_PREFIX;
+pub(super) use cairn_api::reserved::PARTIAL;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::format::{BackupId, Digest, Id};
 
-/// The start of the name of a snapshot with writes that a forced promotion has left behind. Only a person deletes it.
-pub const DIVERGED_PREFIX: &str = "diverged-";
-/// The end of the name of a snapshot that may hold half a round.
-pub(super) const PARTIAL: &str = ".partial";
 const VOLUMES_MAX: usize = 64;
 const DAY_S: u64 = 86_400;
 

@@ -9,6 +9,7 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
+use cairn_api::state::{Access, Operation, State};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::{Id, Lost};
@@ -144,7 +145,7 @@ impl Site for ClusterSite {
         Ok(
             match if_found(self.served(volume))?.filter(|volume| self.is_member(volume)) {
                 None => VolumeState::Outside,
-                Some(volume) if volume.attached_to == STANDBY => VolumeState::Fenced,
+                Some(volume) if State::from(&volume).access == Access::Fenced => VolumeState::Fenced,
                 Some(_) => VolumeState::Open,
             },
         )
@@ -160,7 +161,7 @@ impl Site for ClusterSite {
     }
 
     fn is_fenced(&self, volume: &str) -> Result<bool> {
-        Ok(self.served(volume)?.attached_to == STANDBY)
+        Ok(State::from(&self.served(volume)?).access == Access::Fenced)
     }
 
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
@@ -210,18 +211,10 @@ impl Site for ClusterSite {
             .map(|volume| self.served(volume))
             .collect::<Result<_>>()?;
         new.retain(|volume| !self.is_member(volume));
-        if let Some(api::Volume { name, .. }) = new
-            .iter()
-            .find(|volume| volume.labels.contains_key(COPY) || volume.attached_to == STANDBY)
-        {
-            return Err(Error::Conflict(format!(
-                "volume '{name}' is part of another copy: remove it from that, or run `cairn copy release {name}`"
-            )));
-        }
-        if let Some(api::Volume { name, .. }) = new.iter().find(|volume| volume.asleep) {
-            return Err(Error::Conflict(format!(
-                "volume '{name}' is asleep: run `cairn volume wake {name}`"
-            )));
+        for volume in &new {
+            State::from(volume)
+                .admit(Operation::JoinCopy, &volume.name)
+                .map_err(|refusal| Error::Conflict(refusal.message))?;
         }
         new.into_iter().try_for_each(|volume| {
             let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());

@@ -898,6 +898,11 @@ pub struct VolumeSnapshot {
     pub revert_target: u64,
     #[prost(bool, tag = "13")]
     pub frozen: bool,
+    /// Version 12 of the rules.
+    #[prost(bool, tag = "14")]
+    pub is_kept: bool,
+    #[prost(uint64, tag = "15")]
+    pub reverted_epoch: u64,
 }
 /// The cluster's own record.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1020,6 +1025,21 @@ pub struct Protection {
     pub points: ::core::option::Option<bool>,
     #[prost(string, optional, tag = "3")]
     pub claim: ::core::option::Option<::prost::alloc::string::String>,
+    /// version 12 of the rules
+    #[prost(message, optional, tag = "4")]
+    pub rewrite: ::core::option::Option<Rewrite>,
+}
+/// A copy's replacement of a volume's content.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rewrite {
+    /// The period that recovery points do not cover.
+    #[prost(uint64, tag = "1")]
+    pub from_unix_s: u64,
+    #[prost(uint64, tag = "2")]
+    pub until_unix_s: u64,
+    /// The content may be half a round until a round's snapshot has this id or a higher one.
+    #[prost(uint64, tag = "3")]
+    pub next_snapshot: u64,
 }
 /// Version 8 of the rules. Each kind uses the fields that its command has.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1040,6 +1060,10 @@ pub struct Undo {
     pub with_snapshots: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "8")]
     pub protection: ::core::option::Option<Protection>,
+    #[prost(bool, tag = "9")]
+    pub is_kept: bool,
+    #[prost(uint64, tag = "10")]
+    pub reverted_epoch: u64,
 }
 /// Nested message and enum types in `Undo`.
 pub mod undo {
@@ -1065,6 +1089,10 @@ pub mod undo {
         Revert = 6,
         Cancel = 7,
         Frozen = 8,
+        /// version 12 of the rules
+        SetKept = 9,
+        /// version 12 of the rules
+        Disown = 10,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1082,6 +1110,8 @@ pub mod undo {
                 Self::Revert => "KIND_REVERT",
                 Self::Cancel => "KIND_CANCEL",
                 Self::Frozen => "KIND_FROZEN",
+                Self::SetKept => "KIND_SET_KEPT",
+                Self::Disown => "KIND_DISOWN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1096,6 +1126,8 @@ pub mod undo {
                 "KIND_REVERT" => Some(Self::Revert),
                 "KIND_CANCEL" => Some(Self::Cancel),
                 "KIND_FROZEN" => Some(Self::Frozen),
+                "KIND_SET_KEPT" => Some(Self::SetKept),
+                "KIND_DISOWN" => Some(Self::Disown),
                 _ => None,
             }
         }
@@ -1136,6 +1168,18 @@ pub struct Tier {
     /// its id before it first slept
     #[prost(uint64, optional, tag = "5")]
     pub first_group: ::core::option::Option<u64>,
+    /// before it first slept; absent if it was created empty, or slept before version 12 of the rules
+    #[prost(message, optional, tag = "6")]
+    pub provenance: ::core::option::Option<Provenance>,
+}
+/// What a volume was created from.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Provenance {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// absent for a clone of the source's present content
+    #[prost(uint64, optional, tag = "2")]
+    pub snapshot: ::core::option::Option<u64>,
 }
 /// A tenant's limits. `Quota` of the control API explains the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1360,6 +1404,9 @@ pub struct Sleep {
     pub encryption: ::core::option::Option<PlannedEncryption>,
     #[prost(message, repeated, tag = "6")]
     pub places: ::prost::alloc::vec::Vec<Place>,
+    /// version 12 of the rules
+    #[prost(bool, tag = "7")]
+    pub keeps_provenance: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tenancy {

@@ -1,0 +1,46 @@
+//! Reads a volume's state from the control API's message, as engines of this and the previous release send it.
+
+use super::{Access, Content, Life, Role, State};
+use crate::client::STANDBY;
+use crate::control::{Volume, VolumeState};
+use crate::history::REVERT_HOLDER;
+use crate::labels::{COPY, COPY_LEFT};
+
+/// A volume without a leader appears to be neither attached nor fenced. Only an engine can tell [`Life::Retained`], and how far
+/// a round is.
+impl From<&Volume> for State {
+    fn from(volume: &Volume) -> Self {
+        let life: Life = match volume.state() {
+            VolumeState::Creating => Life::Creating,
+            VolumeState::Ready | VolumeState::Unspecified => Life::Live,
+            VolumeState::Deleting => Life::Deleting,
+        };
+        let content: Content = match volume.origin.as_ref().filter(|origin| !origin.whole) {
+            _ if volume.asleep => Content::Asleep,
+            Some(origin) if origin.backup.is_empty() => Content::Flattening,
+            Some(_) if volume.first_volume_id != 0 => Content::Waking,
+            Some(_) => Content::Restoring,
+            None if volume.attached_to == REVERT_HOLDER => Content::Reverting,
+            None => Content::Complete,
+        };
+        let access: Access = match volume.attached_to.as_str() {
+            STANDBY => Access::Fenced,
+            _ if !volume.iscsi_target.is_empty() => Access::Exported,
+            _ if !volume.shared_with.is_empty() => Access::Shared,
+            "" | REVERT_HOLDER => Access::Free,
+            _ => Access::Exclusive,
+        };
+        let is_member: bool = volume.labels.contains_key(COPY) && !volume.labels.contains_key(COPY_LEFT);
+        let role: Role = match (is_member, access == Access::Fenced) {
+            (false, _) => Role::None,
+            (true, false) => Role::Primary,
+            (true, true) => Role::Standby,
+        };
+        Self {
+            life,
+            content,
+            role,
+            access,
+        }
+    }
+}

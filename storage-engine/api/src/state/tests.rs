@@ -1,0 +1,64 @@
+//! Checks the rules of the table, and keeps the manual's copy of it current.
+
+use std::fmt::Write as _;
+
+use tonic::Code;
+
+use super::table::ROWS;
+use super::*;
+
+#[test]
+fn the_strictest_part_decides_and_names_its_exit() {
+    let standby: State = State {
+        role: Role::Standby,
+        access: Access::Fenced,
+        ..State::default()
+    };
+    let applying: State = State {
+        content: Content::ApplyingRound,
+        ..standby
+    };
+    let refusal = |state: State, operation: Operation| Status::from(state.admit(operation, "db").unwrap_err());
+    assert_eq!(standby.admit(Operation::Clone, "db"), Ok(Verdict::Yes));
+    assert_eq!(refusal(applying, Operation::Clone).code(), Code::Unavailable);
+    assert_eq!(applying.admit(Operation::Round, "db"), Ok(Verdict::Yes));
+    assert!(
+        refusal(standby, Operation::Revert)
+            .message()
+            .ends_with("`cairn copy release db`")
+    );
+    let deletion: Status = refusal(standby, Operation::Delete);
+    let reasons: [Option<Reason>; 2] = [Reason::of(&deletion), crate::compat::reason_by_wording(&deletion)];
+    assert_eq!(reasons, [Some(Reason::NeedsForce); 2]);
+}
+
+#[test]
+fn every_state_that_restricts_anything_has_an_exit() {
+    for row in ROWS {
+        let allows_all: bool = row.verdicts.iter().all(|verdict| *verdict == Verdict::Yes);
+        assert_eq!(allows_all, row.exit.is_empty(), "{}", row.what);
+    }
+}
+
+#[test]
+fn the_manual_has_the_table() {
+    let names: Vec<String> = Operation::ALL
+        .iter()
+        .map(|operation| format!("{operation:?}"))
+        .collect();
+    let mut table: String = format!(
+        "| the volume is | {} |\n|{}\n",
+        names.join(" | "),
+        "---|".repeat(names.len() + 1)
+    );
+    let mut exits: String = "\n| the volume is | to end that |\n|---|---|\n".to_owned();
+    for row in ROWS.iter().filter(|row| !row.exit.is_empty()) {
+        let cells: String = row
+            .verdicts
+            .map(|verdict| format!("{verdict:?}").to_lowercase())
+            .join(" | ");
+        writeln!(table, "| {} | {cells} |", row.what).unwrap();
+        writeln!(exits, "| {} | {} |", row.what, row.exit).unwrap();
+    }
+    crate::reference_pages::require_table("volume-states.md", &(table + &exits));
+}

@@ -1,0 +1,54 @@
+//! Who holds a snapshot. It is dropped when its last holder lets go.
+//!
+//! Its owner holds it under the record's name, and clones hold it without one ([`crate::commands::deletion`]). A user can also *keep*
+//! a worker's snapshot, which gives it a second name. When the worker deletes its own, the record takes that name.
+
+use cairn_api::ids::GroupId;
+use cairn_api::reserved::Owner;
+
+use crate::catalogue::Catalogue;
+use crate::records::{SnapshotPhase, SnapshotRecord};
+use crate::undo::SnapshotKind;
+
+impl SnapshotRecord {
+    /// For whom it was taken.
+    pub fn owner(&self) -> Owner {
+        Owner::of(&self.name)
+    }
+
+    /// Whether a user holds it. Only such snapshots count for a quota.
+    pub fn is_users(&self) -> bool {
+        !self.hidden && (self.is_kept || !self.owner().is_worker())
+    }
+
+    /// The name under which a user can keep it.
+    pub fn kept_name(&self) -> String {
+        format!("kept-{}-{}", self.created_unix_s, self.id)
+    }
+
+    /// The snapshot as the user who keeps it sees it, if one does.
+    pub fn as_kept(&self) -> Option<Self> {
+        (self.is_kept && !self.hidden).then(|| Self {
+            name: self.kept_name(),
+            kind: SnapshotKind::Kept(self.id),
+            together: None,
+            is_kept: false,
+            ..self.clone()
+        })
+    }
+}
+
+impl Catalogue {
+    /// The worker's snapshot that has this name once it is kept.
+    pub fn keepable(&self, group: GroupId, name: &str) -> Option<&SnapshotRecord> {
+        self.snapshots_of(group)
+            .find(|own| !own.hidden && own.owner().is_worker() && own.kept_name() == name)
+    }
+
+    /// The snapshot of the last complete round that a volume has sent or applied.
+    pub fn last_round(&self, group: GroupId) -> Option<&SnapshotRecord> {
+        self.snapshots_of(group)
+            .filter(|own| !own.hidden && own.phase != SnapshotPhase::Deleting && own.owner() == Owner::Round)
+            .max_by_key(|own| own.id)
+    }
+}

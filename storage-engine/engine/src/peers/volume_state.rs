@@ -1,0 +1,117 @@
+//! Finds the state of a volume, and admits requests by it ([`cairn_api::state`]).
+//!
+//! This happens before a command is proposed, since the verdict on a command in the log must be the same in every release.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::labels::COPY;
+use cairn_api::reserved::Owner;
+use cairn_api::state::{Access, Content, Life, Operation, State};
+use cairn_catalogue::{Catalogue, Rewrite, VolumeRecord};
+use tokio::sync::MutexGuard;
+use tonic::Status;
+
+use super::lookup;
+use super::survey::{self, Survey};
+use crate::state::Engine;
+
+/// Whether a volume is in a copy, or is being released from one.
+fn is_copied(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
+    volume.policy.labels.contains_key(COPY) || catalogue.last_round(volume.group).is_some()
+}
+
+/// The content of a volume whose last rewrite has not ended with a round, provided that it is still fenced.
+fn rewriting(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Content> {
+    let rewrite: Rewrite = volume.policy.protection.rewrite?;
+    match catalogue.last_round(volume.group) {
+        Some(round) => (round.id.get() < rewrite.next_snapshot).then_some(Content::ApplyingRound),
+        None => is_copied(catalogue, volume).then_some(Content::WithoutRound),
+    }
+}
+
+/// What the volume's leader has reported in a survey.
+pub(crate) fn leader<'a>(volume: &VolumeRecord, seen: &'a Survey) -> Result<&'a api::ReplicaStatus, Status> {
+    survey::leader_of(volume, seen)
+        .map(|(_, status)| status)
+        .ok_or_else(|| Status::unavailable(format!("volume '{}' has no leader now", volume.name)))
+}
+
+/// The state, for which the volume's leader has to answer.
+pub(crate) async fn current(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+) -> Result<State, Status> {
+    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    leader(volume, &seen).map(|_| of(catalogue, volume, &seen))
+}
+
+/// The state by the catalogue, and by the volume's leader if it is in the survey.
+pub(crate) fn of(catalogue: &Catalogue, volume: &VolumeRecord, seen: &Survey) -> State {
+    let mut state: State = State::from(&survey::describe(catalogue, volume, seen));
+    if volume.hidden && !volume.deleting {
+        state.life = Life::Retained;
+    }
+    if state.access == Access::Fenced {
+        state.content = rewriting(catalogue, volume).unwrap_or(state.content);
+    }
+    state
+}
+
+/// The volume of this name, if it admits the operation. Its leader is asked only where that can change the result.
+pub(crate) async fn admit<'a>(
+    engine: &Arc<Engine>,
+    catalogue: &'a Catalogue,
+    name: &str,
+    operation: Operation,
+) -> Result<&'a VolumeRecord, Status> {
+    use Operation::{
+        Attach, Change, Clone, Delete, DiskExport, Export, JoinCopy, Revert, Round, Share, Sleep, Snapshot,
+    };
+    let volume: &VolumeRecord = lookup::volume(catalogue, name)?;
+    let state: State = match operation {
+        Snapshot | Clone if rewriting(catalogue, volume).is_some() => current(engine, catalogue, volume).await?,
+        // The volume's log refuses an attachment under a fence or a revert.
+        Attach | Share | Snapshot | Clone | Change | Round => of(catalogue, volume, &Survey::default()),
+        Export | Revert | Sleep | JoinCopy | Delete | DiskExport => of(
+            catalogue,
+            volume,
+            &survey::survey(engine, catalogue, Some(volume)).await,
+        ),
+    };
+    state.admit(operation, name)?;
+    Ok(volume)
+}
+
+/// On the meta leader: admits snapshots of this name. No round begins until the guard is dropped, so they are committed before that.
+pub(crate) async fn admit_snapshots<'a>(
+    engine: &'a Arc<Engine>,
+    volumes: &[String],
+    name: &str,
+) -> Result<(Vec<VolumeRecord>, Option<MutexGuard<'a, ()>>), Status> {
+    let mut catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let operation: Operation = match Owner::of(name) {
+        Owner::User | Owner::Backup => Operation::Snapshot,
+        Owner::Round | Owner::PartialRound | Owner::Diverged => Operation::Round,
+    };
+    let mut turn: Option<MutexGuard<'a, ()>> = None;
+    let may_be_standby = |volume: &String| {
+        catalogue
+            .volume_by_name(volume)
+            .is_some_and(|own| is_copied(&catalogue, own))
+    };
+    if operation == Operation::Snapshot && volumes.iter().any(may_be_standby) {
+        turn = Some(engine.planning.admission.lock().await);
+        catalogue = engine.meta.view();
+    }
+    let mut admitted: Vec<VolumeRecord> = Vec::new();
+    for volume in volumes {
+        let found: &VolumeRecord = lookup::volume(&catalogue, volume)?;
+        if catalogue.snapshot_by_name(found.group, name).is_none() {
+            admit(engine, &catalogue, volume, operation).await?;
+        }
+        admitted.push(found.clone());
+    }
+    Ok((admitted, turn))
+}

@@ -1,0 +1,39 @@
+//! Short sequences in which two features meet. A landing replays them, since few seeds would not reach them.
+
+use crate::step::Operation::{self, *};
+use crate::step::Site::{East, West};
+use crate::step::{Site, Step};
+
+/// What has to hold, and the steps that check it, after the volume `v` was created and written in the west.
+#[rustfmt::skip]
+pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
+    ("an exhausted quota is a problem",
+        &[(West, SetTenant), (West, SetQuota)]),
+    ("a copy refuses a volume that is not fully restored",
+        &[(West, Sleep), (West, Attach), (West, CopyCreate)]),
+    ("`volume unexport` leaves a volume asleep",
+        &[(West, Sleep), (West, Unexport)]),
+    ("an iSCSI export ends before a round replaces the content",
+        &[(West, CopyCreate), (West, Round), (West, Export), (East, ForcePromote), (East, Write), (East, Round), (West, Round)]),
+    ("an exported volume comes back from the bin detached",
+        &[(West, Export), (West, DeleteForce), (West, Undelete)]),
+    ("a revert is not repeated after a write",
+        &[(West, Snapshot), (West, Revert), (West, Write), (West, Revert)]),
+    ("the dry run of a revert knows a fence",
+        &[(West, Snapshot), (West, CopyCreate), (West, Round), (East, Round), (West, Demote), (West, Revert)]),
+    ("`volume create` can be repeated after a sleep",
+        &[(West, Sleep), (West, Wake), (West, Create)]),
+    ("the dry run of a revert knows a quota",
+        &[(West, Snapshot), (West, SetTenant), (West, SetQuota), (West, Revert)]),
+];
+
+pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {
+    let all = [(West, Create), (West, Write)].iter().chain(example);
+    let step = |(index, &(site, operation)): (u32, &(Site, Operation))| match operation {
+        Write => Step::new(site, operation, "v", 7 * index),
+        // Without a lease, which a forced promotion would wait for.
+        CopyCreate if example.contains(&(East, ForcePromote)) => Step::new(site, operation, "v", 1),
+        _ => Step::new(site, operation, "v", 0),
+    };
+    (0..).zip(all).map(step).collect()
+}

@@ -1,0 +1,151 @@
+//! What a volume admits while a copy or a sleep works on it, and what it remembers afterwards.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::command::Ran;
+use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use serde_json::Value;
+
+use crate::sites::{PATIENCE, Worker, with_sites};
+use crate::user::{MIB, add_vault, alone, cairn, noisy, read, refused, typed};
+
+fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
+    let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
+    let all = listed["snapshots"].as_array().into_iter().flatten();
+    Ok(all.filter_map(|own| own["name"].as_str().map(str::to_owned)).collect())
+}
+
+/// A time in whose second nothing else happens.
+fn quiet_moment() -> Result<String> {
+    sleep(Duration::from_secs(1));
+    let time: String = Tool::new("date").args(["-u", "+%FT%TZ"]).ok()?.stdout;
+    sleep(Duration::from_secs(1));
+    Ok(time.trim().to_owned())
+}
+
+#[test]
+fn nothing_is_made_of_half_a_round() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let first: u64 = east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        let round: String = snapshots(west.cluster, "data")?.remove(0);
+        typed(west.cluster, "snapshot create data --name between")?;
+        let second: u64 = east.load(10)?.stop();
+        east.round()?;
+        let downloads: fn(&str) -> bool = |request| request.starts_with("GET /bucket/packs/");
+        let halfway = west.gate.stop_at(west.copy("run s3/shop --once"), downloads, 0)?;
+        drop(Worker(halfway.context("it has downloaded nothing")?));
+        west.gate.release(false);
+        for words in [
+            "snapshot create data --name half",
+            "snapshot create data wal --name half",
+            "volume clone data half",
+        ] {
+            // Each is retried until its timeout. On a slow machine that can end before the first answer.
+            wait::until(words, PATIENCE, || {
+                let command: Tool = west.cluster.cairn().args(["--timeout", "2s"]);
+                refused(command.args(words.split(' ')), 5, &["in the middle of a round"])
+            })?;
+        }
+        refused(
+            cairn(west.cluster, &format!("snapshot delete data@{round}")),
+            1,
+            &["last complete round"],
+        )?;
+        west.round()?;
+        typed(west.cluster, "snapshot create data --name half")?;
+        ensure!([west.last_in("data@between")?, west.last_in("data@half")?] == [first, second]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
+    with_sites(&alone(), |[east, _], _| {
+        let before: u64 = east.load(10)?.stop();
+        east.round()?;
+        let revert: String = format!("volume revert data --to {}", quiet_moment()?);
+        east.load(10)?.stop();
+        typed(east.cluster, "volume set data --tenant shop")?;
+        typed(east.cluster, "tenant set shop --snapshots 1")?;
+        // A revert would add two snapshots, so it must not add the first.
+        for words in [format!("{revert} --dry-run"), revert.clone()] {
+            let ran: Ran = cairn(east.cluster, &words).run()?;
+            ensure!(ran.code != Some(0) && ran.text().contains("quota"), "{}", ran.text());
+        }
+        ensure!(snapshots(east.cluster, "data")?.len() == 1);
+        let plan: Value = typed(east.cluster, &format!("{revert} --keep"))?;
+        let kept: &str = plan["to"].as_str().context("no name")?;
+        ensure!(snapshots(east.cluster, "data")?.len() == 2);
+        ensure!(typed(east.cluster, "snapshot create data --name more").is_err());
+        east.round()?;
+        let deleted: Ran = cairn(east.cluster, "volume delete wal --force").ok()?;
+        ensure!(deleted.stderr.contains("no round is sent"), "{}", deleted.text());
+        east.ok("delete s3/shop")?;
+        ensure!(snapshots(east.cluster, "data")? == [kept] && east.last_in(&format!("data@{kept}"))? == before);
+        Ok(())
+    })
+}
+
+#[test]
+fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.load(10)?.stop();
+        typed(east.cluster, "volume protect data --points on")?;
+        wait::until("there is a point", PATIENCE, || {
+            ensure!(typed(east.cluster, "volume points data")?["points"][0].is_object());
+            Ok(())
+        })?;
+        let before: String = quiet_moment()?;
+        east.ok("demote s3/shop --force")?;
+        west.ok("promote s3/shop")?;
+        west.load(10)?.stop();
+        let during: String = quiet_moment()?;
+        west.ok("demote s3/shop --force")?;
+        east.ok("promote s3/shop")?;
+        let plan = |time: &str| cairn(east.cluster, &format!("volume revert data --to {time} --dry-run"));
+        refused(plan(&during), 3, &["a standby takes none"])?;
+        plan(&before).ok()?;
+        plan(&quiet_moment()?).ok().map(drop)
+    })
+}
+
+#[test]
+fn no_overcommit_limit_stops_a_failover() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        disk_bytes: 256 * MIB,
+        settings: "overcommit_percent = 500\n",
+        ..alone()
+    };
+    with_sites(&options, |[east, west], _| {
+        east.round().and_then(|_| west.round())?;
+        west.cluster.create_volume("other", 700 * MIB)?;
+        let resize: &str = "volume resize data --size 700MiB";
+        ensure!(cairn(west.cluster, resize).run()?.text().contains("overcommit limit"));
+        typed(east.cluster, resize)?;
+        east.ok("demote s3/shop")?;
+        west.ok("promote s3/shop").map(drop)
+    })
+}
+
+#[test]
+fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        add_vault(cluster)?;
+        let data: Vec<u8> = noisy(cluster, "v", MIB)?;
+        cluster.create_volume("other", MIB)?;
+        typed(cluster, "volume clone v twin --wait")?;
+        for words in ["volume sleep twin --to vault", "volume wake twin"].repeat(2) {
+            wait::until(words, PATIENCE, || typed(cluster, words))?;
+        }
+        typed(cluster, "volume clone v twin --wait")?;
+        for words in ["volume clone other twin", "volume create twin --size 1MiB --replicas 1"] {
+            refused(cairn(cluster, words), 4, &["exists and differs"])?;
+        }
+        ensure!(read(cluster, "twin")? == data);
+        Ok(())
+    })
+}
