@@ -30,6 +30,8 @@ pub(super) struct NodeView {
     pub(super) heard_for: Duration,
     /// For how long its engine has answered, but not on the replication network. Its kubelet is no evidence against that.
     pub(super) isolated_for: Duration,
+    /// Whether its disks are declared lost. It then says nothing about the network.
+    pub(super) is_lost: bool,
 }
 
 /// What to do about a node. Pods of a living engine are left alone until Kubernetes itself ends them: they work.
@@ -53,9 +55,10 @@ pub(super) fn patience(spec: FailoverSpec) -> Option<Duration> {
 }
 
 pub(super) fn decide(nodes: &[NodeView], patience: Option<Duration>) -> Vec<(String, Decision)> {
-    let silent = nodes.iter().filter(|node| node.silent_for.is_some()).count();
+    let members = nodes.iter().filter(|node| !node.is_lost);
+    let silent = members.clone().filter(|node| node.silent_for.is_some()).count();
     // When as many are silent as speak, it is more likely the network, or us.
-    let is_bearable = silent * 2 < nodes.len();
+    let is_bearable = silent * 2 < members.count();
     nodes
         .iter()
         .map(|node| (node.name.clone(), about(node, is_bearable, patience)))
@@ -168,6 +171,12 @@ mod tests {
             next_death(&[silent(7, 9), silent(60, 60), alive("b")], Some(s(0))),
             Some(s(3))
         );
+        let lost: NodeView = NodeView {
+            is_lost: true,
+            ..silent(900, 900)
+        };
+        assert_eq!(one(lost.clone(), &others), Decision::Fence);
+        assert_eq!(one(silent(60, 60), &[lost, alive("b"), alive("c")]), Decision::Fence);
         let two_silent = [silent(60, 60), alive("c")];
         assert_eq!(
             one(silent(60, 60), &two_silent),

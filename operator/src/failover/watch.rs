@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::control::Volume;
+use cairn_api::control::{Health, NodeHealth, Volume};
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -64,12 +64,16 @@ impl Watch {
         let Ok(heard) = health::ask(context, &pods).await else {
             return Ok(None);
         };
+        let voted: BTreeMap<&str, &NodeHealth> = heard
+            .health
+            .as_ref()
+            .map(|health| watched(health, &pods))
+            .unwrap_or_default();
         let silences: Vec<(String, bool)> = match &heard.health {
-            Some(health) => {
-                // Those that are gone for good are nobody's concern here.
-                let there = health.nodes.iter().filter(|node| !node.gone);
-                there.map(|node| (node.name.clone(), node.silent_ms > 0)).collect()
-            }
+            Some(_) => voted
+                .values()
+                .map(|node| (node.name.clone(), node.silent_ms > 0))
+                .collect(),
             None => crate::compat::silences::silences(context, &heard.engines, self.is_calm()).await,
         };
         let now = Instant::now();
@@ -88,7 +92,7 @@ impl Watch {
         let views = self.since.iter().filter_map(|(name, (is_silent, since))| {
             let node: Arc<Node> = context.cache.node(name)?;
             let time: Duration = now.duration_since(*since);
-            let voted = heard.health.as_ref().and_then(|health| health::node(health, name));
+            let voted: Option<&NodeHealth> = voted.get(name.as_str()).copied();
             Some(NodeView {
                 name: name.clone(),
                 silent_for: is_silent.then(|| voted.map_or(time, |node| Duration::from_millis(node.silent_ms))),
@@ -102,6 +106,7 @@ impl Watch {
                 },
                 is_ready: is_ready(&node),
                 is_fenced: is_fenced(&node),
+                is_lost: voted.is_some_and(|node| node.gone),
             })
         });
         Ok(Some(ObservedNodes {
@@ -110,6 +115,18 @@ impl Watch {
             heard,
         }))
     }
+}
+
+/// The nodes that can fail over, by name. The delay of a failover may be longer than it takes to declare a node's disks lost, so
+/// such a node counts for as long as it has an engine's pod and no successor.
+fn watched<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeMap<&'a str, &'a NodeHealth> {
+    let has_pod = |node: &NodeHealth| pods.iter().any(|pod| pod.node == node.name && !pod.leaving);
+    let lost = health.nodes.iter().filter(|node| node.gone && has_pod(node));
+    let mut nodes: BTreeMap<&str, &NodeHealth> = BTreeMap::new();
+    for node in lost.chain(health.nodes.iter().filter(|node| !node.gone)) {
+        nodes.insert(&node.name, node);
+    }
+    nodes
 }
 
 /// Notes each renewal of a lease when it happens, for ever.
@@ -159,4 +176,38 @@ pub(crate) fn is_ready(node: &Node) -> bool {
             .iter()
             .any(|condition| condition.type_ == "Ready" && condition.status == "True")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_node_is_watched_until_it_has_a_successor_or_no_engine() {
+        let node = |(name, gone): (&str, bool)| NodeHealth {
+            name: name.to_owned(),
+            gone,
+            ..NodeHealth::default()
+        };
+        let health: Health = Health {
+            nodes: [
+                ("dead", true),
+                ("reinstalled", false),
+                ("reinstalled", true),
+                ("retired", true),
+            ]
+            .map(node)
+            .into(),
+            ..Health::default()
+        };
+        let pods: [EnginePod; 2] = ["dead", "reinstalled"].map(|node| EnginePod {
+            node: node.to_owned(),
+            ..EnginePod::default()
+        });
+        let found: Vec<(&str, bool)> = watched(&health, &pods)
+            .into_iter()
+            .map(|(name, node)| (name, node.gone))
+            .collect();
+        assert_eq!(found, [("dead", true), ("reinstalled", false)]);
+    }
 }
