@@ -5,6 +5,13 @@ use kube::Client;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
+/// The labels of a pod template, for another component. An admission policy may require those that the user has added.
+pub(crate) fn labels_like(template: &Value, component: &str) -> Value {
+    let mut labels: Value = template["metadata"]["labels"].clone();
+    labels["app.kubernetes.io/component"] = json!(component);
+    labels
+}
+
 /// The security context of a container that needs no privileges. Pod Security's level `restricted` admits it.
 pub(crate) fn restricted() -> Value {
     json!({

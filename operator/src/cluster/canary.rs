@@ -140,6 +140,10 @@ async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<Stri
         {
             Ok(_) => return Ok(underway(node)),
             Err(kube::Error::Api(status)) if refuses_spec(&status.message) => why.clone_from(&status.message),
+            // A policy or an exhausted quota, which the status has to name.
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
+                return Ok(refused(node, &status.message));
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -241,7 +245,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
     let (spec, container) = (&template["spec"], &template["spec"]["containers"][0]);
     let mut metadata = json!({
         "name": name_on(&pod.node),
-        "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "trial"},
+        "labels": pods::labels_like(template, "trial"),
         "annotations": {FOR: pod.uid, TEMPLATE_ANNOTATION: template["metadata"]["annotations"][TEMPLATE_ANNOTATION]},
     });
     for key in ["namespace", "ownerReferences"] {
@@ -260,6 +264,8 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         "tolerations": spec["tolerations"],
         "priorityClassName": spec["priorityClassName"],
         "imagePullSecrets": spec["imagePullSecrets"],
+        // OpenShift admits host paths and the host's network by the account.
+        "serviceAccountName": spec["serviceAccountName"],
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
         "containers": [{
@@ -408,6 +414,18 @@ mod tests {
             assert_eq!(variant["spec"]["containers"][0]["resources"], expected);
             assert_eq!(variant["spec"]["initContainers"][0]["resources"], expected);
         }
+    }
+
+    #[test]
+    fn a_trial_has_the_account_and_the_labels_by_which_its_engine_is_admitted() {
+        let labels: Value = json!({"team": "storage", "app.kubernetes.io/component": "engine"});
+        let template: Value = json!({"metadata": {"labels": labels}, "spec": {"serviceAccountName": "cairn-engine"}});
+        let pod: Value = trial(&json!({"spec": {"template": template}}), &EnginePod::default());
+        assert_eq!(pod["spec"]["serviceAccountName"], "cairn-engine");
+        assert_eq!(
+            pod["metadata"]["labels"],
+            json!({"team": "storage", "app.kubernetes.io/component": "trial"})
+        );
     }
 
     #[test]

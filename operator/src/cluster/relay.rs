@@ -143,7 +143,7 @@ fn pod(engines: &Value, node: &str, shares_key: bool) -> Value {
     }
     json!({"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": {
         "name": format!("cairn-relay-{}", hash(node)),
-        "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "relay"},
+        "labels": crate::pods::labels_like(template, "relay"),
         "annotations": {CONFIG_ANNOTATION: template["metadata"]["annotations"][CONFIG_ANNOTATION]},
         "ownerReferences": owners,
     }})

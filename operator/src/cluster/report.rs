@@ -116,9 +116,11 @@ fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
     let about = ENGINES_RUNNING;
     let (stranded, pods): (Vec<&EnginePod>, Vec<&EnginePod>) =
         seen.pods.iter().partition(|pod| seen.why_stranded(pod).is_some());
+    // The DaemonSet no longer counts the stranded pod of a node that was deselected.
     let wanted = usize::try_from(applied.nodes_wanted)
         .unwrap_or_default()
-        .saturating_sub(stranded.len());
+        .saturating_sub(stranded.len())
+        .max(pods.iter().filter(|pod| !pod.leaving).count());
     let problems: Vec<String> = pods
         .iter()
         .filter(|pod| !pod.leaving)
@@ -240,7 +242,10 @@ mod tests {
         let mut node: Node = Node::default();
         node.metadata.name = Some(other.to_owned());
         let seen: ObservedCluster = ObservedCluster {
-            pods: vec![pod("a"), pod(other)],
+            pods: BTreeSet::from_iter(members.iter().copied().chain([other]))
+                .into_iter()
+                .map(pod)
+                .collect(),
             nodes: vec![node],
             answers: vec![(String::new(), NodeInfo::default())],
             cluster: Some(ClusterStatus {
@@ -266,5 +271,6 @@ mod tests {
         assert_eq!(state, State::Good);
         assert!(stranded.is_some_and(|message| message.starts_with("fargate: the node is not ready")));
         assert_eq!(judge("b", &["a", "b"]), (State::Underway, None));
+        assert_eq!(judge("deselected", &["a", "b"]).0, State::Underway);
     }
 }
