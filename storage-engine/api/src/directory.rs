@@ -37,11 +37,12 @@ impl Amount {
     }
 
     /// How a disk of `size_bytes` would have to change for this amount. A hundredth more or less is no change: no disk grows by so little.
+    /// Nor is a smaller share, since the size of a ZFS dataset falls when others in its pool grow.
     pub const fn change(self, size_bytes: u64, filesystem_bytes: u64) -> Change {
         let wanted: u64 = self.of(filesystem_bytes);
         if has_grown(size_bytes, wanted) {
             Change::GrowTo(wanted)
-        } else if has_grown(wanted, size_bytes) {
+        } else if has_grown(wanted, size_bytes) && matches!(self, Self::Bytes(_)) {
             Change::ShrinkTo(wanted)
         } else {
             Change::None
@@ -94,8 +95,8 @@ mod tests {
     fn sizes_and_shares_are_read_and_compared_with_a_disk() {
         let change = |text: &str| text.parse::<Amount>().unwrap().change(10 << 30, 100 << 30);
         assert_eq!(
-            ["10GiB", "10Gi", "10%", "10300MiB", "10200MiB"].map(change),
-            [Change::None; 5]
+            ["10GiB", "10Gi", "10%", "5%", "10300MiB", "10200MiB"].map(change),
+            [Change::None; 6]
         );
         assert_eq!(change("50 %"), Change::GrowTo(50 << 30));
         assert_eq!(change("1GB"), Change::ShrinkTo(953 << 20));
