@@ -104,6 +104,9 @@ impl StorageNodeStatus {
 pub(crate) struct DiskStatus {
     /// The id in the disk's superblock. It does not change with the device name.
     pub(crate) id: String,
+    /// While the disk is missing: the id that it had.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) missing_id: String,
     /// Its current device path.
     pub(crate) path: String,
     /// The pool that it belongs to.

@@ -126,6 +126,7 @@ fn serving(seen: &ObservedNode) -> Finding {
 fn disk(disk: &Disk) -> DiskStatus {
     DiskStatus {
         id: disk.disk_id.clone(),
+        missing_id: disk.expected_disk_id.clone(),
         path: disk.path.clone(),
         pool: disk.pool.clone(),
         state: disk.state.clone(),

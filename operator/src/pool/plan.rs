@@ -97,7 +97,11 @@ pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[Storag
         let Some(status) = &node.status else { continue };
         let name = node.metadata.name.clone().unwrap_or_default();
         for device in &status.devices {
-            let is_it = |disk: &DiskStatus| disk.pool == pool && !disk.id.is_empty() && disk.id == device.disk_id;
+            let is_it = |disk: &DiskStatus| {
+                disk.pool == pool
+                    && !device.disk_id.is_empty()
+                    && [&disk.id, &disk.missing_id].contains(&&device.disk_id)
+            };
             if status.disks.iter().any(is_it) {
                 if !device.system_partition.is_empty() && !selector.names(device) {
                     plan.on_system_disks
@@ -265,6 +269,19 @@ mod tests {
         disks[2].removed = true;
         let plan: Plan = Plan::of_disks("p", &nodes);
         assert_eq!((plan.disks.len(), plan.failing), (2, vec!["x of a".to_owned()]));
+    }
+
+    #[test]
+    fn nobody_is_told_to_wipe_a_missing_disk_that_is_back() {
+        let mut nodes: [StorageNode; 1] = [node("a", &[("/dev/y", false)], &[("/dev/y", "default")])];
+        let disk: &mut DiskStatus = &mut nodes[0].status.as_mut().unwrap().disks[0];
+        (disk.missing_id, disk.failed) = (std::mem::take(&mut disk.id), true);
+        let named: DeviceSelector = DeviceSelector {
+            devices: vec!["/dev/y".to_owned()],
+            ..DeviceSelector::default()
+        };
+        let plan: Plan = plan("default", false, &Selector::new(&named, &[]), &nodes);
+        assert_eq!((plan.blocked.len(), plan.failed.len()), (0, 1));
     }
 
     #[test]

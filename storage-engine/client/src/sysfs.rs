@@ -14,7 +14,7 @@ const VOLUMES: [&str; 3] = ["csi.cairn.storage", "/kubernetes.io/", "/volumeDevi
 /// How the name of that file begins if it is a volume of ours. The driver mounts it where nobody else sees it.
 const VOLUME_FILE: &str = "cairn-";
 /// Devices that stand for something elsewhere, or that a driver makes for each volume.
-const MADE: [&str; 3] = ["rbd", "drbd", "zd"];
+const MADE: [&str; 4] = ["rbd", "drbd", "zd", "bcache"];
 /// A smaller device is more likely a boot area, a configuration drive or a firmware's scratch space than a disk for data.
 const UNNAMED_BYTES_MIN: u64 = 256 << 20;
 /// `/sys` counts in sectors of this size, whatever the device's own are.

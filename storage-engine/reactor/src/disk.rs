@@ -1,6 +1,7 @@
 //! A disk outside the ring: opening and locking it, its superblock, its size, and formatting. All of it is synchronous.
 
 mod growth;
+mod mirror;
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -580,9 +581,12 @@ fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblo
             expected_bytes,
         });
     }
-    // Only what lies beyond the disk counts: a volume may contain any signature. The reads are too small for direct I/O.
-    let beyond = || recognise::raid_member(&File::open(path).ok()?, superblock.device_size, size_bytes).ok()?;
-    match (size_bytes > superblock.device_size).then(beyond).flatten() {
+    let unreadable = |source: io::Error| DiskError::Io {
+        path: path.to_owned(),
+        action: "looking for RAID metadata",
+        source,
+    };
+    match mirror::member(path, superblock.device_size, size_bytes).map_err(unreadable)? {
         Some(found) => Err(DiskError::RaidMember {
             path: path.to_owned(),
             found,

@@ -186,26 +186,20 @@ fn at_end(file: &File, size_bytes: u64) -> io::Result<Option<&'static str>> {
 /// RAID metadata at the end of a device, from the offset `from` on. Such a member of a mirror begins with the array's content.
 pub(crate) fn raid_member(file: &File, from: u64, size_bytes: u64) -> io::Result<Option<&'static str>> {
     const MD: &[u8] = &0xa92b_4efc_u32.to_le_bytes();
+    const INTEL: (&[u8], &str) = (b"Intel Raid ISM Cfg Sig. ", "a member of an Intel RAID array");
+    const DDF: [&[u8]; 2] = [b"\xde\x11\xde\x11", b"\x11\xde\x11\xde"];
     let sectors: u64 = size_bytes / 512;
-    let candidates: [(Option<u64>, &[u8], &'static str); 4] = [
-        // Versions 1.0 and 0.90.
-        (
-            sectors.checked_sub(16).map(|sector| sector & !7),
-            MD,
-            "a member of an md RAID array",
-        ),
-        ((sectors & !127).checked_sub(128), MD, "a member of an md RAID array"),
-        (
-            sectors.checked_sub(2),
-            b"Intel Raid ISM Cfg Sig. ",
-            "a member of an Intel RAID array",
-        ),
-        (
-            sectors.checked_sub(1),
-            b"\xde\x11\xde\x11",
-            "a member of a DDF RAID array",
-        ),
-    ];
+    // Versions 1.0 and 0.90.
+    let md = [
+        sectors.checked_sub(16).map(|sector| sector & !7),
+        (sectors & !127).checked_sub(128),
+    ]
+    .map(|sector| (sector, MD, "a member of an md RAID array"));
+    // These count in logical sectors, of 512 or 4096 bytes. Some controllers keep 256 sectors behind DDF's anchor.
+    let intel = [2, 16].map(|back| (sectors.checked_sub(back), INTEL.0, INTEL.1));
+    let ddf =
+        [1, 8, 257].map(|back| DDF.map(|magic| (sectors.checked_sub(back), magic, "a member of a DDF RAID array")));
+    let candidates = md.into_iter().chain(intel).chain(ddf.into_iter().flatten());
     for (sector, magic, name) in candidates {
         let Some(sector) = sector.filter(|sector| sector * 512 >= from) else {
             continue;

@@ -145,7 +145,7 @@ struct Loop {
 impl Loop {
     fn over(file: &Path) -> Result<Self> {
         let ran = Tool::new(system("losetup"))
-            .args(["--find", "--show", "--direct-io=on"])
+            .args(["--find", "--show", "--direct-io=on", "--partscan"])
             .arg(file)
             .ok()?;
         Ok(Self {
@@ -214,6 +214,73 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
             Ok(())
         })?;
         ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.read(0, 4096)? == [7; BLOCK]);
+        cluster.engines[0].kill()
+    })
+}
+
+#[test]
+fn a_late_device_returns_under_another_name_although_a_second_disk_has_taken_its_own() -> Result<()> {
+    one_engine(|cluster| {
+        let cairn = |cluster: &Cluster, words: &str| cluster.cairn().args(words.split(' ')).ok();
+        let mut devices: Vec<Loop> = Vec::new();
+        for pool in ["late", "other"] {
+            File::create(cluster.dir().join(pool))?.set_len(128 << 20)?;
+            let own: Loop = Loop::over(&cluster.dir().join(pool))?;
+            cairn(cluster, &format!("disk add a:{} --pool {pool}", own.device.display()))?;
+            cairn(
+                cluster,
+                &format!("volume create {pool} --size 1MiB --replicas 1 --pool {pool}"),
+            )?;
+            devices.push(own);
+        }
+        cluster.engines[0].terminate(PATIENCE)?;
+        let away: PathBuf = cluster.dir().join("away");
+        fs::copy(&devices[0].file, &away)?;
+        fs::copy(&devices[1].file, &devices[0].file)?;
+        File::create(&devices[1].file)?;
+        devices.iter().try_for_each(|own| own.set_len(128 << 20))?;
+        cluster.start_engines()?;
+        let serves = |volume: &str| {
+            wait::until("the volume serves", 4 * PATIENCE, || {
+                ensure!(cluster.volume(volume)?["health"] == "healthy");
+                Ok(())
+            })
+        };
+        serves("other")?;
+        let said: String = cairn(cluster, "disk list")?.stdout;
+        ensure!(said.contains("is not there any more"), "{said}");
+        let _back: Loop = Loop::over(&away)?;
+        serves("late")?;
+        cluster.engines[0].kill()
+    })
+}
+
+#[test]
+fn a_partition_on_one_side_of_a_mirror_is_not_opened() -> Result<()> {
+    one_engine(|cluster| {
+        let file: PathBuf = cluster.dir().join("member");
+        File::create(&file)?.set_len(130 << 20)?;
+        let member: Loop = Loop::over(&file)?;
+        Tool::new(system("addpart"))
+            .arg(&member.device)
+            .args(["1", "2048", "262144"])
+            .ok()?;
+        let partition: String = format!("{}p1", member.device.display());
+        if !Path::new(&partition).exists() {
+            return cairn_skip::skip("partitions get no node in /dev");
+        }
+        cluster.json(&["disk", "add", &format!("a:{partition}")])?;
+        cluster.engines[0].terminate(PATIENCE)?;
+        let mut whole: File = OpenOptions::new().write(true).open(&member.device)?;
+        whole.seek(SeekFrom::End(-8192))?;
+        whole.write_all(&0xa92b_4efc_u32.to_le_bytes())?;
+        whole.sync_all()?;
+        cluster.start_engines()?;
+        wait::until("the disk is refused", PATIENCE, || {
+            let said: String = cluster.run(&["disk", "add", &format!("a:{partition}")])?.text();
+            ensure!(said.contains("md RAID array"), "{said}");
+            Ok(())
+        })?;
         cluster.engines[0].kill()
     })
 }

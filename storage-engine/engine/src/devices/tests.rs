@@ -272,7 +272,7 @@ async fn whose_a_cairn_disk_is_decides() {
 #[tokio::test]
 async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
     let machine: Machine = Machine::new();
-    for name in ["md0", "sda", "sda/sda1"] {
+    for name in ["bcache0", "md0", "sda", "sda/sda1"] {
         machine.device(name, "8:0", LARGE_BYTES);
     }
     for name in ["sda/sda2", "sdb"] {
@@ -293,6 +293,7 @@ async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
     assert_eq!(
         usable,
         [
+            ("bcache0", Some("belongs to another storage system")),
             ("md0", Some("is a RAID array")),
             ("sda1", Some("is a partition of sda")),
             ("sda2", None),

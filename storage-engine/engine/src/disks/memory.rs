@@ -12,7 +12,7 @@ use cairn_client::sysfs::{self, Places};
 use serde::{Deserialize, Serialize};
 
 use super::directory::Mount;
-use super::{DiskBackend, DiskSet};
+use super::{DiskBackend, DiskSet, DiskView};
 use crate::config::{DISKS_MAX, DiskDefaults};
 use crate::files;
 
@@ -115,6 +115,45 @@ pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Moun
     Mount::of(path).filter(|_| !path.starts_with(backend.places().dev) || has_content())
 }
 
+/// The devices that may be a disk. One that another stands on, such as a path of a multipath device, shows that one's content.
+fn devices(backend: &dyn DiskBackend) -> Vec<PathBuf> {
+    let places: Places = backend.places();
+    sysfs::list(&places)
+        .unwrap_or_default()
+        .iter()
+        .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
+        .map(|device| places.node(&device.name))
+        .filter(|node| node.exists())
+        .collect()
+}
+
+/// Gives a missing disk the path of a device that has appeared with its id. If a device was there without it, it is a copy.
+pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
+    let backend = disks.backend();
+    if !slot.config.path.starts_with(backend.places().dev) {
+        return;
+    }
+    let added: Added = Added {
+        id,
+        path: slot.config.path.clone(),
+        pool: slot.config.pool.clone(),
+    };
+    let present: Vec<PathBuf> = devices(backend.as_ref());
+    let is_new = |path: &PathBuf| *path != added.path && !slot.searched.contains(path);
+    let found: Option<PathBuf> = present
+        .iter()
+        .any(is_new)
+        .then(|| find(backend.as_ref(), &added).ok())
+        .flatten()
+        .filter(is_new);
+    disks.update_missing(id, |slot| {
+        slot.searched.clone_from(&present);
+        if let Some(path) = &found {
+            (slot.config.path, slot.absent_on) = (path.clone(), None);
+        }
+    });
+}
+
 /// Where the disk is: where it was, or behind the one device that has its id. Otherwise the reason why it is missing.
 fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
     let is_it = |path: &Path| {
@@ -124,15 +163,8 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
     if is_it(&added.path) {
         return Ok(added.path.clone());
     }
-    let places: Places = backend.places();
-    // A device that another one stands on, such as a path of a multipath device, shows that one's content.
-    let mut found: Vec<PathBuf> = sysfs::list(&places)
-        .unwrap_or_default()
-        .iter()
-        .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
-        .map(|device| places.node(&device.name))
-        .filter(|path| is_it(path))
-        .collect();
+    let mut found: Vec<PathBuf> = devices(backend);
+    found.retain(|path| is_it(path));
     match found.len() {
         0 => Err(format!(
             "disk {} was added to this engine and is not there any more",
@@ -140,7 +172,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
         )),
         1 => Ok(found.remove(0)),
         _ => Err(format!(
-            "disk {} is not at its path, and {} all have its id: add the one that is current with `cairn disk add`",
+            "disk {} is not at its path, and {} all have its id: assemble their array or multipath device. If they are copies, add the one that is current with `cairn disk add`",
             added.id,
             Vec::from_iter(found.iter().map(|path| path.display().to_string())).join(" and ")
         )),

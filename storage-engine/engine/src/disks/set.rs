@@ -60,6 +60,8 @@ pub struct DiskView {
     pub expected: Option<DiskId>,
     /// With `expected`: the mount on which its file was last seen to be absent, if it ever was.
     pub(crate) absent_on: Option<Mount>,
+    /// With `expected`: the devices that were there when it was last looked for.
+    pub(crate) searched: Vec<PathBuf>,
     /// The size of its device, if that has grown since it was formatted.
     pub grown_to_bytes: Option<u64>,
     /// Of a file: the size of its filesystem, as it was last found.
@@ -143,6 +145,7 @@ fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> Disk
         recovered: Vec::new(),
         expected: None,
         absent_on: None,
+        searched: Vec::new(),
         grown_to_bytes: None,
         filesystem_bytes: None,
         health: None,
@@ -177,9 +180,13 @@ impl DiskSet {
 
     /// Takes one more disk in, which then waits to be claimed or started. One that is here already, and did not fail, stays as it is.
     pub fn add(&self, config: &DiskConfig) -> Result<DiskView, DiskError> {
-        let known = self.backend.peek(&config.path)?.map(|label| label.disk);
+        let label: Option<DiskLabel> = self.backend.peek(&config.path)?;
+        // A new disk takes a missing one's place. A claimed one has only got its name from the kernel.
+        let is_claimed: bool = label.as_ref().is_some_and(|label| !label.cluster.is_nil());
+        let known: Option<DiskId> = label.map(|label| label.disk);
         let is_it = |slot: &DiskView| match slot.id() {
             Some(disk) => Some(disk.whole()) == known,
+            None if is_claimed && slot.expected.is_some() && !config.path.is_file() => slot.expected == known,
             None => slot.config.path == config.path || (known.is_some() && slot.expected == known),
         };
         if let Some(slot) = self.slots().iter().find(|slot| is_it(slot))
@@ -207,6 +214,7 @@ impl DiskSet {
             thread: None,
             recovered: Vec::new(),
             expected: Some(expected),
+            searched: Vec::new(),
             grown_to_bytes: None,
             filesystem_bytes: None,
             health: None,

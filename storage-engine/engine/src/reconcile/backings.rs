@@ -1,4 +1,4 @@
-//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing one is opened when it is back at its path.
+//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing one is opened when it is back.
 //!
 //! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A disk that
 //! was copied to its path ([`memory::searched_on`]) is left to a person: it may be half of a copy, and opening that would make the whole one count
@@ -117,10 +117,14 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     let Ok(examined) = tokio::task::spawn_blocking(examine).await else {
         return Ok(());
     };
-    let (mount, is_it): (Option<Mount>, bool) = examined?;
-    if !is_it {
+    if let Ok((mount, false)) = examined {
         engine.disks.update_missing(disk, |slot| slot.absent_on = mount);
     }
+    if !matches!(examined, Ok((_, true))) {
+        let (engine, slot): (Arc<Engine>, DiskView) = (Arc::clone(engine), slot.clone());
+        drop(tokio::task::spawn_blocking(move || memory::follow_device(&engine.disks, disk, &slot)).await);
+    }
+    let (mount, is_it): (Option<Mount>, bool) = examined?;
     if !is_it || mount == slot.absent_on {
         return Ok(());
     }

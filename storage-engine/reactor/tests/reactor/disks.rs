@@ -190,13 +190,16 @@ fn a_truncated_disk_is_named_and_left_alone() {
 
 #[test]
 fn one_side_of_a_mirror_is_refused_but_a_disk_may_contain_any_signature() {
-    const TAIL: u64 = 128 << 10;
+    const TAIL: u64 = 256 << 10;
     let md: &[u8] = &0xa92b_4efc_u32.to_le_bytes();
     // By their distance from the end: md 1.0 and 0.90, Intel's and DDF.
-    let signatures: [(u64, &[u8]); 4] = [
+    let signatures: [(u64, &[u8]); 7] = [
         (8192, md),
         (65_536, md),
         (1024, b"Intel Raid ISM Cfg Sig. "),
+        (8192, b"Intel Raid ISM Cfg Sig. "),
+        (4096, b"\xde\x11\xde\x11"),
+        (257 * 512, b"\x11\xde\x11\xde"),
         (512, b"\xde\x11\xde\x11"),
     ];
     let bench = Bench::new();

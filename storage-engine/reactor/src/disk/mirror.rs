@@ -1,0 +1,49 @@
+//! Recognises one side of a mirror, which shows the mirror's content if its RAID metadata is at its end.
+//!
+//! Only what lies beyond the disk counts, since a volume may contain any signature. The reads are too small for direct I/O.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::recognise::raid_member;
+
+/// Describes the array of which this device, or the one that it is a partition of, is a member.
+pub(super) fn member(path: &Path, disk_bytes: u64, size_bytes: u64) -> io::Result<Option<&'static str>> {
+    for (path, from, size_bytes) in [(path.to_owned(), disk_bytes, size_bytes)]
+        .into_iter()
+        .chain(parent(path))
+    {
+        if from < size_bytes
+            && let Some(found) = raid_member(&File::open(path)?, from, size_bytes)?
+        {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// The device that a partition is on, the end of its last partition, and its size. A container may be given only the partition.
+fn parent(path: &Path) -> Option<(PathBuf, u64, u64)> {
+    let device: Metadata = fs::metadata(path)
+        .ok()
+        .filter(|own| own.file_type().is_block_device())?;
+    let link: String = format!(
+        "/sys/dev/block/{}:{}",
+        libc::major(device.rdev()),
+        libc::minor(device.rdev())
+    );
+    let partition: PathBuf = fs::canonicalize(link)
+        .ok()
+        .filter(|own| own.join("partition").exists())?;
+    let whole: &Path = partition.parent()?;
+    let bytes =
+        |folder: &Path, file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok()? * 512);
+    let folders = fs::read_dir(whole).ok()?.flatten().map(|entry| entry.path());
+    let end: u64 = folders
+        .filter_map(|own| Some(bytes(&own, "start")? + bytes(&own, "size")?))
+        .max()?;
+    let node: PathBuf = Path::new("/dev").join(whole.file_name()?);
+    File::open(&node).is_ok().then_some((node, end, bytes(whole, "size")?))
+}
