@@ -284,6 +284,33 @@ fn values_that_cannot_be_are_refused_by_name() {
     }
 }
 
+#[test]
+fn a_pools_minimum_size_may_not_be_above_its_maximum() {
+    for (min, max, is_valid) in [
+        ("2Ti", "100Gi", false),
+        ("1Gi", "1G", false),
+        ("1025", "1Ki", false),
+        ("99999999Pi", "1P", false),
+        ("1024Gi", "1Ti", true),
+        ("900M", "1G", true),
+    ] {
+        let place: &str = "pools[1].spec.selector";
+        let values: String = format!(
+            "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[1].name=b,{place}.minSize={min},{place}.maxSize={max}"
+        );
+        let Some(output) = template(&["--set-string", &values]) else {
+            return skip("it needs Helm");
+        };
+        let words: String = String::from_utf8(output.stderr).unwrap();
+        let refusal: String = format!("{place}: minSize ({min}) must not be above maxSize ({max})");
+        assert_eq!(
+            (output.status.success(), words.contains(&refusal)),
+            (is_valid, !is_valid),
+            "{values}: {words}"
+        );
+    }
+}
+
 /// `CAIRN_PROMTOOL` names the program that judges them.
 #[test]
 fn alerts_fire_when_they_should_and_not_before() {

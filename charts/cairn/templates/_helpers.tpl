@@ -161,3 +161,10 @@ metadata:
 driver: csi.cairn.storage
 deletionPolicy: Delete
 {{- end }}
+
+{{/* The bytes of a size such as 100Gi, as a floating-point number: the schema allows sizes that overflow an integer. */}}
+{{- define "cairn.bytes" -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 }}
+{{- $number := regexFind "^[0-9]+" . }}
+{{- mulf $number (get $units (trimPrefix $number .)) }}
+{{- end }}
