@@ -462,6 +462,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
             }
             DiskEvent::Recovered(disk, summary) => {
                 engine.disks.recovered(disk, &summary.groups);
+                engine.disk_serves.notify_one();
                 let told = Arc::clone(&engine);
                 spawn_boxed(async move { openings::opened(&told, disk, summary.incarnation).await });
                 tracing::info!(

@@ -1,6 +1,7 @@
 //! All engines restart with new addresses at once, as pods and DHCP clients do. No quorum exists to record the addresses before they are
 //! needed.
 
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -15,6 +16,17 @@ const FOUND_MAX: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_cluster_finds_itself_at_new_addresses() -> Result<()> {
+    move_cluster(0)
+}
+
+/// Asking them one after the other takes several times the limit.
+#[test]
+fn no_election_waits_for_engines_that_do_not_answer() -> Result<()> {
+    move_cluster(40)
+}
+
+/// So many further seeds accept connections and never answer.
+fn move_cluster(silent_seeds: usize) -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         let load = scene::load_through_gateway(cluster)?;
@@ -23,10 +35,14 @@ fn a_cluster_finds_itself_at_new_addresses() -> Result<()> {
             scene::terminate(engine, &stopwatch)?;
             engine.config.address = [127, 0, 0, 3].into();
         }
+        let silent: Vec<TcpListener> = (0..silent_seeds)
+            .map(|_| TcpListener::bind("127.0.0.4:0"))
+            .collect::<Result<_, _>>()?;
         let seeds: Vec<_> = cluster
             .engines
             .iter()
             .map(|engine| engine.config.at(engine.config.control))
+            .chain(silent.iter().flat_map(TcpListener::local_addr))
             .collect();
         for engine in &mut cluster.engines {
             engine.config.seeds.clone_from(&seeds);

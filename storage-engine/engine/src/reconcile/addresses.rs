@@ -6,6 +6,9 @@
 //! all engines would return to the old ones and lose the leader again. It is checked once a minute, because the node may have
 //! returned to its recorded address, and then the catalogue never changes.
 //!
+//! No leader is elected before the disks have these addresses. So this is a task of its own, which never waits for a leader or for
+//! another engine: after an outage, each such wait lasts until its timeout.
+//!
 //! In a large cluster, only disks that share a group stay connected, so that an election never waits for a handshake. Other links
 //! are dialled on demand.
 
@@ -14,17 +17,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::control::NodeInfo;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, VolumeKey};
 use cairn_reactor::Dialling;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::resolve::{self, Resolver};
+use super::sync::is_registered;
 use crate::access::links_to;
 use crate::peers::{observe, route};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
+/// The pause between two passes without news, and the shortest between two searches.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The time without a meta leader after which engines are asked where they listen: longer than an election takes.
+const SEARCH_AFTER: Duration = Duration::from_secs(2);
 /// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
 const ASKED_MAX: usize = 8;
 const ON_DEMAND: Dialling = Dialling::OnDemand(Duration::from_secs(300));
@@ -61,7 +72,7 @@ type Told = (SocketAddr, String, Dialling);
 
 /// What the disks' threads were told last.
 #[derive(Default)]
-pub(super) struct PeerBook {
+struct PeerBook {
     /// For each local disk, each peer as it was told.
     told: BTreeMap<DiskId, BTreeMap<DiskId, Told>>,
     /// What the last pass went by, if the threads took all of it.
@@ -69,6 +80,7 @@ pub(super) struct PeerBook {
     heard: BTreeMap<NodeId, Heard>,
     /// When engines were last asked for their addresses.
     asked_at: Option<Instant>,
+    leaderless_since: Option<Instant>,
     resolver: Resolver,
 }
 
@@ -130,7 +142,7 @@ impl PeerBook {
     }
 
     /// Tells each serving disk what it does not know yet.
-    pub(super) async fn publish(&mut self, engine: &Engine) {
+    async fn publish(&mut self, engine: &Engine) {
         let (catalogue, serving) = (engine.meta.view(), engine.disks.serving());
         let now: Inputs = Inputs {
             partners: serving
@@ -158,6 +170,8 @@ impl PeerBook {
                     .iter()
                     .map(|(disk, peer)| (peer.address.as_str(), now.linked.contains(disk))),
             );
+            // Known addresses do not wait for a name server.
+            self.tell(engine, &now, &peers);
             self.resolver.refresh().await;
         }
         self.published = self.tell(engine, &now, &peers).then_some(now);
@@ -214,15 +228,6 @@ impl PeerBook {
             .collect()
     }
 
-    /// While the meta group has a leader: checks the overrides that still stand.
-    pub(super) async fn recheck(&mut self, engine: &Arc<Engine>) {
-        let view: Arc<Catalogue> = engine.meta.view();
-        let addresses: Vec<String> = self.overdue(&view, Instant::now());
-        if !addresses.is_empty() {
-            self.ask(engine, &view, addresses).await;
-        }
-    }
-
     /// A node may also have returned to the catalogue's address.
     fn hear(&mut self, node: &NodeRecord, address: String) {
         let before: Option<String> = self.heard.remove(&node.id).map(|heard| heard.address);
@@ -240,47 +245,89 @@ impl PeerBook {
         }
     }
 
-    /// While the meta group has no leader: asks the engines that are known, and the seeds, where they listen now, and
-    /// notes what differs from the catalogue.
-    pub(super) async fn listen_around(&mut self, engine: &Arc<Engine>) {
-        let view = engine.meta.view();
-        let own = engine.addresses.control.clone();
-        let known = view.nodes.values().map(|node| node.control_address.clone());
-        let mut addresses: Vec<String> = known.filter(|address| *address != own).collect();
-        // One name may stand for all engines: each of its addresses is asked.
-        let seeds: Vec<_> = engine
-            .hints()
-            .into_iter()
-            .map(|seed| spawn_boxed(async move { resolve::all(&seed).await }))
-            .collect();
-        for seed in seeds {
-            addresses.extend(seed.await.unwrap_or_default().iter().map(ToString::to_string));
-        }
-        addresses.sort();
-        addresses.dedup();
-        if addresses.len() > ASKED_MAX && !engine.meta.is_member() {
-            addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
-            addresses.truncate(ASKED_MAX);
-        }
-        self.ask(engine, &view, addresses).await;
-    }
-
-    async fn ask(&mut self, engine: &Arc<Engine>, view: &Catalogue, addresses: Vec<String>) {
-        self.asked_at = Some(Instant::now());
-        let probes: Vec<_> = addresses
-            .into_iter()
-            .map(|address| spawn_boxed(route::probe(Arc::clone(engine), address)))
-            .collect();
-        let cluster = engine.cluster().map(|cluster| cluster.to_string()).unwrap_or_default();
-        for probe in probes {
-            let Ok(Ok(info)) = probe.await else { continue };
-            let node = info.node_id.parse().ok().and_then(|node: NodeId| view.nodes.get(&node));
-            let Some(node) = node.filter(|_| info.cluster_id == cluster) else {
-                continue;
-            };
+    /// Notes where an engine has said that it listens.
+    fn take_answer(&mut self, engine: &Engine, info: NodeInfo) {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let node: Option<&NodeRecord> = info.node_id.parse().ok().and_then(|node: NodeId| view.nodes.get(&node));
+        if let Some(node) = node.filter(|_| info.cluster_id.parse().ok() == engine.cluster()) {
             self.hear(node, info.data_address);
         }
     }
+
+    /// Begins to ask engines where they listen, if that is due: all while the meta group has no leader, else those with overrides.
+    fn search(&mut self, engine: &Arc<Engine>) -> Option<JoinHandle<Vec<NodeInfo>>> {
+        let (engine, now): (Arc<Engine>, Instant) = (Arc::clone(engine), Instant::now());
+        let search: Option<JoinHandle<Vec<NodeInfo>>> = if engine.meta.has_leader() {
+            self.leaderless_since = None;
+            let addresses: Vec<String> = self.overdue(&engine.meta.view(), now);
+            (!addresses.is_empty()).then(|| spawn_boxed(ask(engine, addresses)))
+        } else {
+            // An engine that has moved knows that others may have.
+            let is_needed: bool =
+                now - *self.leaderless_since.get_or_insert(now) >= SEARCH_AFTER || !is_registered(&engine);
+            (is_needed && self.asked_at.is_none_or(|at| now - at >= PERIOD)).then(|| spawn_boxed(ask_around(engine)))
+        };
+        search.inspect(|_| self.asked_at = Some(now))
+    }
+}
+
+/// Runs until the engine drains.
+pub(super) async fn run(engine: &Arc<Engine>) {
+    let mut view: watch::Receiver<Arc<Catalogue>> = engine.meta.watch_view();
+    let mut book: PeerBook = PeerBook::default();
+    let mut search: Option<JoinHandle<Vec<NodeInfo>>> = None;
+    while !engine.is_draining() {
+        if engine.cluster().is_some() {
+            search = search.or_else(|| book.search(engine));
+            book.publish(engine).await;
+        }
+        tokio::select! {
+            () = engine.disk_serves.notified() => {}
+            _ = view.changed() => {}
+            () = tokio::time::sleep(PERIOD) => {}
+            Some(answers) = async { Some(search.as_mut()?.await) } => {
+                search = None;
+                for info in answers.unwrap_or_default() {
+                    book.take_answer(engine, info);
+                }
+            }
+        }
+    }
+}
+
+/// Asks the engines that are known, and the seeds.
+async fn ask_around(engine: Arc<Engine>) -> Vec<NodeInfo> {
+    let view = engine.meta.view();
+    let own = engine.addresses.control.clone();
+    let known = view.nodes.values().map(|node| node.control_address.clone());
+    let mut addresses: Vec<String> = known.filter(|address| *address != own).collect();
+    // One name may stand for all engines: each of its addresses is asked.
+    let seeds: Vec<_> = engine
+        .hints()
+        .into_iter()
+        .map(|seed| spawn_boxed(async move { resolve::all(&seed).await }))
+        .collect();
+    for seed in seeds {
+        addresses.extend(seed.await.unwrap_or_default().iter().map(ToString::to_string));
+    }
+    addresses.sort();
+    addresses.dedup();
+    if addresses.len() > ASKED_MAX && !engine.meta.is_member() {
+        addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+        addresses.truncate(ASKED_MAX);
+    }
+    ask(engine, addresses).await
+}
+
+async fn ask(engine: Arc<Engine>, addresses: Vec<String>) -> Vec<NodeInfo> {
+    let probes = addresses
+        .into_iter()
+        .map(|address| spawn_boxed(route::probe(Arc::clone(&engine), address)));
+    let mut answers: Vec<NodeInfo> = Vec::new();
+    for probe in Vec::from_iter(probes) {
+        answers.extend(probe.await.ok().and_then(Result::ok));
+    }
+    answers
 }
 
 #[cfg(test)]

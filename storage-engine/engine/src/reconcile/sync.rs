@@ -13,7 +13,6 @@ use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, salvage};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::addresses::PeerBook;
 use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
 use crate::peers::{convert, report, route, rules, survey};
@@ -25,7 +24,7 @@ use crate::tasks::spawn_boxed;
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long another engine may take to send its catalogue.
 const FETCH_PATIENCE: Duration = Duration::from_secs(2);
-/// Passes without a meta leader before other engines are asked where they listen.
+/// Passes without a meta leader before other engines are asked for the catalogue.
 const LEADERLESS_PASSES: u32 = 3;
 
 /// How often all replicas are compared with the catalogue. In between, only those of changed and unsettled volumes are.
@@ -36,7 +35,6 @@ const GREETING_PASSES: u32 = 5;
 /// The background task's memory.
 #[derive(Default)]
 struct Task {
-    book: PeerBook,
     leaderless: u32,
     last_problem: String,
     local: LocalReplicas,
@@ -60,6 +58,7 @@ struct Task {
 pub async fn run(engine: Arc<Engine>) {
     tokio::join!(
         bring_in_line(&engine),
+        super::addresses::run(&engine),
         watch::run::<members::MoveDriver>(Arc::clone(&engine)),
         sampling::run(&engine),
         super::map_caches::run(&engine),
@@ -158,16 +157,12 @@ impl Task {
         engine.meta.publish_leader();
         if engine.meta.has_leader() {
             self.leaderless = 0;
-            self.book.recheck(engine).await;
         } else {
             self.leaderless += 1;
-            // Who has moved himself knows that others may have.
             if self.leaderless >= LEADERLESS_PASSES || !is_registered(engine) {
-                self.book.listen_around(engine).await;
                 self.look_outside(engine).await;
             }
         }
-        self.book.publish(engine).await;
         if super::join::confirm(engine).await {
             self.register(engine).await;
             self.replicas(engine).await;
@@ -241,7 +236,7 @@ impl Task {
         }
         let others = view.nodes.values().filter(|node| node.id != engine.node());
         let addresses = others.map(|node| node.control_address.clone()).chain(engine.hints());
-        for address in addresses {
+        for address in addresses.take_while(|_| !engine.meta.has_leader()) {
             let fetched = tokio::time::timeout(FETCH_PATIENCE, route::fetch(engine, &address, 1)).await;
             let Ok(Ok(catalogue)) = fetched else { continue };
             let is_ours = catalogue.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster();
@@ -383,7 +378,7 @@ fn greet_everyone(engine: &Arc<Engine>) {
 }
 
 /// Whether the catalogue has this node as it is.
-fn is_registered(engine: &Engine) -> bool {
+pub(super) fn is_registered(engine: &Engine) -> bool {
     let (view, own) = (engine.meta.view(), engine.own_record());
     view.nodes.get(&own.id).is_some_and(|known| covers(&view, known, &own))
 }
@@ -395,7 +390,7 @@ async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeReq
     let others = view.nodes.values().filter(|node| node.id != engine.node());
     let addresses = others.map(|node| node.control_address.clone()).chain(engine.hints());
     let mut last = Status::unavailable("the meta group has no leader");
-    for address in addresses {
+    for address in addresses.take_while(|_| !engine.meta.has_leader()) {
         let Ok(mut client) = engine.channels.client(&address) else {
             continue;
         };

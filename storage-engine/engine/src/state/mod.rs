@@ -119,6 +119,8 @@ pub struct Engine {
     pub(crate) donors: tokio::sync::Mutex<donors::Donors>,
     /// Wakes the background task that brings this engine in line with the catalogue.
     pub wake: Notify,
+    /// A disk has begun to serve, and needs its peers' addresses.
+    pub disk_serves: Notify,
     /// Whether the identity is in doubt.
     pub probation: probation::Probation,
     /// The catalogue's revision that the gateways here were told of.
@@ -182,6 +184,7 @@ impl Engine {
             meta,
             metrics: Arc::default(),
             wake: Notify::new(),
+            disk_serves: Notify::new(),
             heard: AtomicU64::new(0),
             initialising: tokio::sync::Mutex::new(()),
             attaching: tokio::sync::Mutex::new(()),
