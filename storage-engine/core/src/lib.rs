@@ -26,6 +26,7 @@ mod ring;
 pub mod time;
 
 pub use disk::base::BASES_MAX;
+pub use disk::congestion::Arrivals;
 pub use disk::grants::GRANTS;
 pub use disk::latency::STALLED_AFTER;
 pub use disk::message_bytes;

@@ -19,6 +19,7 @@ use cairn_format::superblock::Superblock;
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
 use crate::disk::beats::DISKS;
+use crate::disk::congestion::RECEIPTS;
 use crate::disk::grants::GRANTS;
 use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
@@ -453,11 +454,12 @@ impl Running {
             Event::Tick => self.tick(),
             Event::Peer { from, messages } => {
                 self.shared
-                    .note_payload(from, messages.iter().map(PeerMessage::payload_bytes).sum());
+                    .note_frame(from, messages.iter().map(PeerMessage::payload_bytes).sum());
                 for message in messages {
                     self.peer_message(from, message);
                 }
             }
+            Event::PeerSlow(disk) => self.shared.note_congestion(disk, true),
             Event::PeerUp(disk) => self.peer_up(disk),
             Event::PeerDown(disk) => self.peer_down(disk),
             Event::PeerDrained { to, bytes } => {
@@ -515,6 +517,7 @@ impl Running {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
                     return match wire.group {
                         DISKS => self.take_beat(from, &wire),
+                        RECEIPTS => self.shared.take_receipt(from, &wire),
                         GRANTS => self.shared.take_grant(from, &wire),
                         _ => self.call_to_lost(&wire),
                     };

@@ -85,6 +85,11 @@ impl Frames {
         Ok(())
     }
 
+    /// Whether a frame's header has arrived, and not all of the rest.
+    pub(crate) const fn is_incomplete(&self) -> bool {
+        self.header.is_some()
+    }
+
     /// Makes room for what comes next. False if there is no memory for it.
     pub(crate) fn plan(&self, context: &Context, receiving: &mut Receiving) -> bool {
         let Some(header) = self.header.as_ref().filter(|_| receiving.landings.is_empty()) else {

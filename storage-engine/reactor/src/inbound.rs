@@ -12,6 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cairn_api::ids::DiskId;
+use cairn_core::Arrivals;
+use cairn_core::event::Event;
 use cairn_core::time::Timestamp;
 use rustls::ServerConnection;
 
@@ -46,6 +48,7 @@ struct Inbound {
     tls: Option<Box<Decryption>>,
     /// When something came last.
     heard: Timestamp,
+    arrivals: Arrivals,
     /// Held while no receive is under way: while memory is missing.
     idle: Option<Box<Receiving>>,
 }
@@ -93,6 +96,7 @@ impl Inbounds {
             frames,
             tls,
             heard: Timestamp::from_nanos(0),
+            arrivals: Arrivals::default(),
             idle: None,
         };
         self.links.insert(serial, link);
@@ -118,8 +122,9 @@ impl Inbounds {
         let mut receives = 0;
         loop {
             let was_full = result.as_ref().is_ok_and(|bytes| receiving.is_filled_by(*bytes));
+            let bytes: usize = result.as_ref().map_or(0, |bytes| *bytes as usize);
             match link.take_in(context, &mut receiving, result) {
-                Ok(true) => {}
+                Ok(true) => link.note_arrival(context, &receiving, bytes),
                 Ok(false) => {
                     link.idle = Some(receiving);
                     self.starved.insert(serial);
@@ -195,6 +200,14 @@ impl Inbounds {
 }
 
 impl Inbound {
+    /// Tells the core if frames arrive slowly. What `receiving` still has is a part of a header or of a TLS record.
+    fn note_arrival(&mut self, context: &mut Context, receiving: &Receiving, bytes: usize) {
+        let is_incomplete: bool = self.frames.is_incomplete() || receiving.filled > 0;
+        if self.arrivals.note(context.now, bytes, is_incomplete) {
+            context.events.push(Event::PeerSlow(self.frames.from));
+        }
+    }
+
     /// Takes what a receive brought, and makes room for what comes next. False if there is no memory for it.
     fn take_in(
         &mut self,

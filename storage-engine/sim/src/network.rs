@@ -10,7 +10,8 @@
 
 use std::collections::VecDeque;
 
-use cairn_core::{SEND_BYTES_MAX, SendQueue, message_bytes};
+use cairn_core::time::Timestamp;
+use cairn_core::{Arrivals, SEND_BYTES_MAX, SendQueue, message_bytes};
 use cairn_format::peer::PeerMessage;
 use cairn_history::rng::Rng;
 
@@ -22,6 +23,8 @@ const SOCKET_BYTES_MAX: usize = 512 << 10;
 const CARD_SOCKET_BYTES_MAX: usize = 4 << 20;
 /// What a card sends of one link at a time.
 const SLICE_BYTES: usize = 64 << 10;
+/// A slow card sends shorter slices, so many a second.
+const SLICES_PER_S_MIN: u64 = 80;
 
 /// A frame under way.
 pub struct Parcel {
@@ -54,6 +57,9 @@ pub struct Link {
     socket: VecDeque<Parcel>,
     socket_bytes: usize,
     last_arrival: u64,
+    progress: Arrivals,
+    /// The receiver's driver finds the link slow when the last slice arrives.
+    pub is_slow: bool,
     /// When the first parcel got stuck; the connection breaks some time after.
     pub stuck_since: Option<u64>,
 }
@@ -99,8 +105,10 @@ impl Link {
         latency: (u64, u64),
         rng: &mut Rng,
     ) -> (u64, Vec<u64>) {
-        let (mut left, mut arrivals): (usize, Vec<u64>) =
-            (card_bytes_per_s.map_or(usize::MAX, |_| SLICE_BYTES), Vec::new());
+        let slice: usize = card_bytes_per_s.map_or(usize::MAX, |rate| {
+            SLICE_BYTES.min((rate / SLICES_PER_S_MIN).try_into().unwrap())
+        });
+        let (mut left, mut arrivals): (usize, Vec<u64>) = (slice, Vec::new());
         while let Some((packet, unsent)) = self.unsent.pop_front() {
             let bytes: usize = unsent.min(left);
             left -= bytes;
@@ -122,6 +130,9 @@ impl Link {
                 arrives_at: self.last_arrival,
             });
         }
+        self.is_slow = self
+            .progress
+            .note(Timestamp::from_nanos(now), slice - left, self.has_unsent());
         (now, arrivals)
     }
 
@@ -151,6 +162,7 @@ impl Link {
         self.generation += 1;
         self.stuck_since = None;
         self.last_arrival = 0;
+        self.progress = Arrivals::default();
         self.socket_bytes = 0;
         (self.queue, self.unsent, self.unsent_bytes) = (SendQueue::default(), VecDeque::new(), 0);
         let dropped: usize = std::mem::take(&mut self.queued_bytes);

@@ -187,12 +187,14 @@ impl Shared {
             .peers
             .get(&disk)?
             .beat
-            .filter(|beat| self.now.since(beat.answers) < self.config.timing.election_timeout())
+            .filter(|beat| !self.is_overdue(disk, beat.answers, self.config.timing.election_timeout()))
     }
 
     /// False from one tick before the earliest election timeout.
     pub(crate) fn hears_beats(&self, disk: DiskId) -> bool {
-        self.beats.silence(disk, self.beats.epoch(disk)) + 1 < self.config.timing.election_ticks.into()
+        let silence: u64 = self.beats.silence(disk, self.beats.epoch(disk)) + 1;
+        let timeout: u64 = self.config.timing.election_ticks.into();
+        silence < timeout || silence < timeout + self.link_delay_ticks(disk)
     }
 
     pub(crate) fn send_notice(&mut self, disk: DiskId, notice: Notice) {

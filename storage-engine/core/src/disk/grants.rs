@@ -37,7 +37,7 @@ pub(crate) struct Grants {
 
 impl Shared {
     /// A peer has sent so much payload in one frame.
-    pub(crate) fn note_payload(&mut self, from: DiskId, bytes: usize) {
+    pub(super) fn note_payload(&mut self, from: DiskId, bytes: usize) {
         if bytes >= COUNTED_BYTES_MIN && self.grants.senders.insert(from, self.now).is_none() {
             self.grants.due = self.now;
         }

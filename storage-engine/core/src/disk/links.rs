@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cairn_api::ids::{DiskId, GroupId};
 
 use super::Shared;
+use super::congestion::Congestion;
 use super::send_queue::SEND_BYTES_MAX;
 use crate::time::Timestamp;
 
@@ -44,6 +45,8 @@ pub(crate) enum Turn {
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     pub(super) up: BTreeMap<DiskId, Link>,
+    /// Those that are slow and full.
+    pub(super) congested: BTreeMap<DiskId, Congestion>,
     /// Those for which somebody waits.
     contended: BTreeSet<DiskId>,
     /// A full queue has drained since turns were last given. The driver reports that after it has polled.
@@ -85,6 +88,7 @@ impl Links {
 
     pub(crate) fn lost(&mut self, disk: DiskId) {
         self.up.remove(&disk);
+        self.congested.remove(&disk);
         self.contended.remove(&disk);
     }
 

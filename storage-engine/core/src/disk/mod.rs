@@ -3,6 +3,7 @@
 pub(crate) mod background;
 pub(crate) mod base;
 pub(crate) mod beats;
+pub(crate) mod congestion;
 pub(crate) mod disorder;
 pub(crate) mod fitness;
 pub(crate) mod grants;

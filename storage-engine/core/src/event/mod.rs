@@ -526,6 +526,8 @@ pub enum Event {
         /// What it carried.
         messages: Vec<PeerMessage>,
     },
+    /// Frames of a peer are arriving, but slowly, as judged by [`crate::Arrivals`].
+    PeerSlow(DiskId),
     /// The link to a peer stands: what is sent from here on may arrive.
     PeerUp(DiskId),
     /// The link broke: what was sent and not yet received is gone.

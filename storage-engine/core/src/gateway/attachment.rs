@@ -137,20 +137,6 @@ impl Attachment {
         let waits = self.giving_back.filter(|giving_back| giving_back.asked.is_none());
         waits.map(|giving_back| giving_back.not_before)
     }
-
-    /// The member that was asked and does not answer in time.
-    pub(super) fn late(
-        &self,
-        now: Timestamp,
-        timeout: Duration,
-        guess_timeout: Duration,
-        leader: Option<ReplicaId>,
-    ) -> Option<ReplicaId> {
-        let asked = self.asked?;
-        let age = now.since(asked.at);
-        let is_late = age > timeout || (age > guess_timeout && leader != Some(asked.to));
-        is_late.then_some(asked.to)
-    }
 }
 
 impl Part {

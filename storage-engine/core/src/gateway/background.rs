@@ -170,7 +170,7 @@ impl Gateway {
         state.avoided.retain(|_, (_, until)| *until > shared.now);
         let timeout: Duration = shared.config.timing.request_timeout * (1 << state.doublings);
         if let Some(&(_, oldest)) = state.sent.values().next()
-            && shared.now.since(oldest.at) > timeout
+            && self.probe.waited(shared, oldest.disk, oldest.at) > timeout
         {
             state.doublings = (state.doublings + 1).min(DOUBLINGS_MAX);
             state

@@ -5,7 +5,8 @@
 //! while, if it has the attachment or serves background reads, which avoid the leader. There are three outcomes:
 //!
 //! - **The leader answers.** It is only slow. The request timeout doubles after each expiry, up to a limit, or a volume
-//!   on slow disks would resend its requests forever.
+//!   on slow disks would resend its requests forever. It does not run while the link to the leader is congested, or
+//!   the leader answers that those to its quorum are (`disk::congestion`).
 //! - **Another replica leads.** The gateway switches to it.
 //! - **No answer.** If the followers keep naming that leader, it is alive and only this gateway cannot reach it. The
 //!   gateway then asks a follower to take over (`group::reach`).
@@ -15,11 +16,12 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_format::peer::{GatewayOp, GatewayResult};
 
 use super::{Gateway, SentRequest};
 use crate::disk::Shared;
+use crate::disk::congestion::DELAY_MAX;
 use crate::group::PROBE;
 use crate::time::Timestamp;
 
@@ -42,6 +44,8 @@ pub(super) struct Probe {
     /// Since when followers have named a leader that this gateway does not reach.
     unreached_since: Option<Timestamp>,
     doublings: u32,
+    /// The disk that requests were last known to wait for because of a congested link, and when.
+    congested: Option<(DiskId, Timestamp)>,
 }
 
 impl Probe {
@@ -61,6 +65,16 @@ impl Probe {
         }
     }
 
+    /// For how long a disk has owed an answer, counted from the end of any congestion. That is limited, since a reply may be lost.
+    pub(super) fn waited(&self, shared: &Shared, disk: DiskId, since: Timestamp) -> Duration {
+        let end: Timestamp = match self.congested {
+            _ if shared.is_congested(disk) => shared.now,
+            Some((congested, at)) if congested == disk => at,
+            _ => return shared.now.since(since),
+        };
+        shared.now.since(end.clamp(since, since.after(DELAY_MAX)))
+    }
+
     /// How long a request to the leader may take.
     pub(super) fn request_timeout(&self, shared: &Shared) -> Duration {
         shared.config.timing.request_timeout * (1 << self.doublings)
@@ -70,7 +84,12 @@ impl Probe {
 impl Gateway {
     /// Whether the leader has answered within this time, or is on this disk.
     pub(super) fn hears_leader(&self, shared: &Shared, within: Duration) -> bool {
-        self.is_led_here() || shared.now.since(self.probe.answered) < within
+        self.is_led_here()
+            || shared.now.since(self.probe.answered) < within
+            || self
+                .probe
+                .sent
+                .is_some_and(|sent| !shared.is_overdue(sent.disk, self.probe.answered, within))
     }
 
     /// A request to the leader has timed out.
@@ -80,20 +99,31 @@ impl Gateway {
         }
     }
 
+    /// A local leader is not probed, and loses no request, so any link counts for it.
+    #[cold]
+    fn note_congestion(&mut self, shared: &Shared) {
+        if let Some(leader) = self.voters.iter().find(|voter| self.is_leader(voter.replica))
+            && (self.is_led_here() || shared.is_congested(leader.disk))
+        {
+            self.probe.congested = Some((leader.disk, shared.now));
+        }
+    }
+
     /// Time passes.
     pub(super) fn probe_leader(&mut self, shared: &mut Shared) {
         let (now, timing) = (shared.now, shared.config.timing);
+        if shared.is_any_congested() {
+            self.note_congestion(shared);
+        }
         // A leader that has answered something else meanwhile is not silent.
         let answered: Option<Timestamp> = self
             .probe
             .sent
             .filter(|sent| self.is_leader(sent.to))
             .map(|_| self.probe.answered);
-        if let Some(sent) = self
-            .probe
-            .sent
-            .take_if(|sent| now.since(sent.at.max(answered.unwrap_or_default())) > timing.request_timeout)
-        {
+        if let Some(sent) = self.probe.sent.take_if(|sent| {
+            now.since(sent.at.max(answered.unwrap_or_default())) > timing.request_timeout + shared.link_delay(sent.disk)
+        }) {
             self.probe.silent = Some(sent.to);
             self.give_up_on(sent.to);
         }
@@ -120,7 +150,11 @@ impl Gateway {
             GatewayResult::NotLeader { leader } => self.note_hint(shared, sent.to, *leader),
             _ => {
                 (self.probe.answered, self.probe.unreached_since) = (shared.now, None);
-                if self.background.is_active() {
+                let is_congested: bool = matches!(result, GatewayResult::Retry);
+                if is_congested {
+                    self.probe.congested = Some((sent.disk, shared.now));
+                }
+                if self.background.is_active() || is_congested {
                     self.note_leader(sent.to);
                 }
             }

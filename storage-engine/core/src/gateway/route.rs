@@ -304,6 +304,22 @@ impl Gateway {
         self.local.is_some() && self.route.leader == self.local
     }
 
+    /// Whether a request is given up. Its timeout runs from `since` at the earliest.
+    fn is_late(
+        &self,
+        shared: &Shared,
+        sent: &SentRequest,
+        leader: Option<ReplicaId>,
+        since: Timestamp,
+        timeout: Duration,
+    ) -> bool {
+        match leader {
+            Some(leader) if leader == sent.to => self.probe.waited(shared, sent.disk, sent.at.max(since)) > timeout,
+            Some(_) => shared.now.since(sent.at) > GUESS_TIMEOUT,
+            None => self.probe.waited(shared, sent.disk, sent.at) > GUESS_TIMEOUT,
+        }
+    }
+
     pub(super) fn check_timeouts(&mut self, shared: &mut Shared) {
         let now = shared.now;
         let timeout: Duration = self.probe.request_timeout(shared);
@@ -316,12 +332,9 @@ impl Gateway {
             timeout
         };
         let advanced_at: Timestamp = self.requests.advanced_at;
-        let is_late = |sent: &SentRequest| {
-            let age = now.since(sent.at);
-            now.since(sent.at.max(advanced_at)) > part_timeout || (age > GUESS_TIMEOUT && leader != Some(sent.to))
-        };
         let is_elsewhere: bool = !self.is_led_here();
         self.give_up_direct_reads(shared, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
+        let is_late = |sent: &SentRequest| self.is_late(shared, sent, leader, advanced_at, part_timeout);
         if self.parts.values().any(|part| part.sent.as_ref().is_some_and(is_late)) {
             let known = self.route.leader.filter(|leader| {
                 self.parts
@@ -334,7 +347,10 @@ impl Gateway {
             self.fail_over(shared);
             self.route.leader = known;
         }
-        if let Some(asked) = self.attachment.late(now, timeout, GUESS_TIMEOUT, leader) {
+        if let Some(sent) = self.attachment.asked()
+            && self.is_late(shared, &sent, leader, sent.at, timeout)
+        {
+            let asked: ReplicaId = sent.to;
             if leader == Some(asked) {
                 self.note_timeout(shared);
             }

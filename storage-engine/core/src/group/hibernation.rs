@@ -41,7 +41,7 @@ pub(super) struct Hibernation {
     /// For so many ticks it stays awake in any case.
     awake_ticks: u32,
     /// Each follower has to answer after this for the group to hibernate again: its disk also beats if the replica has stopped.
-    woke_at: Timestamp,
+    pub(super) woke_at: Timestamp,
     partners: Vec<Partner>,
     /// What the followers' disks had last answered when the leader woke. It counts for liveness until they answer themselves.
     answered: Vec<(ReplicaId, Timestamp)>,

@@ -96,7 +96,10 @@ impl Group {
             .prs()
             .get(to.get())
             .is_some_and(|progress| progress.recent_active);
-        if !(leads && reachable && active && self.is_close(to)) || self.succession.is_stalled(to) {
+        if !(leads && reachable && active && self.is_close(to))
+            || self.succession.is_stalled(to)
+            || self.is_too_delayed_to_lead(shared, to)
+        {
             return false;
         }
         self.lease.revoke(shared.seeded);
@@ -114,7 +117,9 @@ impl Group {
             .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| shared.links.is_up(disk)))
             .max_by_key(|voter| {
                 let avoids: bool = self.succession.fitness.get(voter).is_some_and(|fitness| fitness.avoids);
-                let keeps_up: bool = self.is_live(shared, *voter) && self.is_close(*voter);
+                let keeps_up: bool = self.is_live(shared, *voter)
+                    && self.is_close(*voter)
+                    && !self.is_too_delayed_to_lead(shared, *voter);
                 (keeps_up, !avoids, self.matched(*voter))
             })
     }

@@ -310,15 +310,15 @@ impl Group {
         self.answers_in_time(shared, replica) && !self.succession.is_stalled(replica)
     }
 
-    /// Whether a member has answered within an election time-out.
+    /// Whether a member has answered within an election time-out, or as soon as a congested link allows.
     pub(super) fn answers_in_time(&self, shared: &Shared, replica: ReplicaId) -> bool {
-        let timeout = shared.config.timing.election_timeout();
         replica == self.replica
             || self
                 .lease
                 .last_answer(self.term(), replica)
                 .max(self.answered_before_waking(replica))
-                .is_some_and(|stamp| shared.now.since(stamp) < timeout)
+                .is_some_and(|stamp| self.is_recent(shared, replica, stamp))
+            || self.awaits_first_answer(shared, replica)
     }
 
     /// Voters that have not answered within an election time-out, as the leader sees it.

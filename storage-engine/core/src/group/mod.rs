@@ -8,6 +8,7 @@
 mod apply;
 mod catch_up;
 mod changes;
+mod congestion;
 mod cut;
 mod demand;
 mod early_ack;
@@ -133,6 +134,8 @@ struct ElectionTimeout {
     ticks: usize,
     /// All ticks that the replica has had, which time a fresh group's campaigns.
     age: u32,
+    /// Ticks for which its end has waited for a congested link.
+    waited_ticks: u64,
 }
 
 /// Who leads, as was last reported.
@@ -467,7 +470,8 @@ impl Group {
             return;
         }
         self.draw_election_timeout(shared);
-        if !self.may_not_campaign() && !self.skip_campaign(shared) {
+        let waits: bool = shared.is_any_congested() && self.waits_for_links(shared);
+        if !waits && !self.may_not_campaign() && !self.skip_campaign(shared) {
             self.node.tick();
         }
         let is_first = self
@@ -478,7 +482,7 @@ impl Group {
         let nobody_leads = self.node.raft.leader_id == 0;
         let is_due: bool =
             self.election.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !shared.latency.is_stalled(shared.now);
-        if self.fresh && is_first && nobody_leads && is_due {
+        if self.fresh && is_first && nobody_leads && is_due && !self.awaits_delayed_votes(shared) {
             self.campaign();
         }
         self.fresh &= nobody_leads;

@@ -15,8 +15,9 @@
 //! request alone does not have that effect, since most node restarts cause one.
 //!
 //! A leader whose quorum takes longer than an election timeout to answer has no lease and commits too slowly to serve.
-//! It steps down. So does one that cannot bring the requesting follower up to date, because it has lost a block that
-//! only the unreached voter may have. It then lets the others campaign first.
+//! It steps down, unless congested links explain the delay: a successor would only send the same bytes again.
+//! A leader also steps down if it cannot bring the requesting follower up to date, because it has lost a block
+//! that only the unreached voter may have. It then lets the others campaign first.
 //!
 //! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases
 //! ignore. Those releases would act on a `TransferLeader` without giving up their lease. None of this affects safety:

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, StatusExtent};
@@ -324,7 +325,8 @@ impl Group {
         if self.reads.confirming.is_empty() {
             return;
         }
-        let timeout = shared.config.timing.election_timeout();
+        let delay: Option<Duration> = self.most_delayed_disk(shared).map(|disk| shared.link_delay(disk));
+        let timeout: Duration = shared.config.timing.election_timeout() + delay.unwrap_or_default();
         let now = shared.now;
         let is_old = |waiting: &Confirming| now.since(waiting.since) > timeout;
         let (old, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirming).into_iter().partition(is_old);

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;
 use cairn_api::client::{ClientId, is_standby};
 use cairn_api::history::is_rewriting;
-use cairn_api::ids::{Epoch, LogIndex, NodeId, ReplicaId, Term};
+use cairn_api::ids::{DiskId, Epoch, LogIndex, NodeId, ReplicaId, Term};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, EntryId, LBA_END_MAX};
@@ -120,6 +120,10 @@ impl Group {
                 self.ask_to_lead(shared, ReplicaId(0));
             }
             return self.refuse_not_leading(shared, origin);
+        }
+        if to == PROBE && self.is_quorum_congested(shared) {
+            // The gateway cannot see those links. One of an earlier release takes this answer like any other.
+            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         // Leadership follows the writer: a reader elsewhere does not pull it away from a live holder.
         let is_holder = self.member(to).is_some_and(|member| member.node == self.holder);
@@ -358,8 +362,13 @@ impl Group {
     }
 
     fn is_holder_alive(&self, shared: &Shared) -> bool {
+        let disk: DiskId = match self.holder_at {
+            Some(Origin::Peer(disk, _)) => disk,
+            _ => shared.config.disk,
+        };
         // Only the catalogue ends a shared attachment, which may have no connection for days.
-        term_of(self.holder).is_some() || shared.now.since(self.holder_heard) < shared.config.timing.holder_timeout
+        term_of(self.holder).is_some()
+            || !shared.is_overdue(disk, self.holder_heard, shared.config.timing.holder_timeout)
     }
 
     fn detach(&mut self, shared: &mut Shared, origin: Origin, epoch: Epoch) {

@@ -447,7 +447,7 @@ impl Group {
     pub(super) fn tick_followers(&mut self, shared: &mut Shared) {
         for place in 0..self.followers.list.len() {
             let follower: &Follower = &self.followers.list[place];
-            if follower.sent_bytes > 0 && shared.now.since(follower.heard) >= shared.config.timing.election_timeout() {
+            if follower.sent_bytes > 0 && !self.is_recent(shared, follower.replica, follower.heard) {
                 self.unreachable(shared, follower.replica);
             }
         }

@@ -50,6 +50,7 @@ impl Running {
 
     pub(super) fn tick_links(&mut self) {
         self.shared.tick_grants();
+        self.shared.send_receipts();
         if self.shared.links.busy_gateways.is_empty() {
             return;
         }

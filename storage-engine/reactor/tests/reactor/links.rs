@@ -557,3 +557,26 @@ fn a_dormant_link_keeps_its_first_message_across_the_fallback_from_tls() {
     sender.stop();
     sender.join().unwrap();
 }
+
+#[test]
+fn a_frame_that_arrives_slowly_is_reported_before_it_is_complete() {
+    let bench: Bench = Bench::new();
+    let (events, told): (mpsc::Sender<Event>, mpsc::Receiver<Event>) = mpsc::channel();
+    let (receiver, _): (ReactorHandle, DiskId) = bench.start("receiver", teller(events, Arc::default()));
+    let listener: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let mut stream: TcpStream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let peer: DiskId = DiskId::random();
+    receiver
+        .adopt_peer(listener.accept().unwrap().0.into(), peer, None)
+        .unwrap();
+    stream
+        .write_all(&encode(&[write_request(1, vec![0; 1 << 20].into())]).head)
+        .unwrap();
+    until("the core is told", || {
+        stream.write_all(&[0]).unwrap();
+        told.try_iter()
+            .any(|event| matches!(event, Event::PeerSlow(from) if from == peer))
+    });
+    receiver.stop();
+    receiver.join().unwrap();
+}

@@ -42,6 +42,9 @@ impl Cluster {
             &mut self.rng,
         );
         let generation: u64 = link.generation;
+        if link.is_slow && !link.is_blocked && !self.setup.ignores_grants {
+            self.deliver(to, Event::PeerSlow(self.nodes[from].config.disk));
+        }
         for at in arrivals {
             self.plan(at, Happening::Arrival { from, to, generation });
         }

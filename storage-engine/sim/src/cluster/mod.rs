@@ -64,7 +64,7 @@ pub struct Setup {
     pub disk_caps: DiskCaps,
     /// What a node sends over all its links; `None` for any amount at once.
     pub card_bytes_per_s: Option<u64>,
-    /// Grants have no effect, as with an earlier release: states are then transferred one reply at a time.
+    /// As with an earlier release, grants have no effect and slow frames go unnoticed. States are then transferred one reply at a time.
     pub ignores_grants: bool,
     pub link_latency: (u64, u64),
     pub drift_ppm_max: u64,

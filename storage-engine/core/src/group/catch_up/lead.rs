@@ -28,6 +28,8 @@ const MARK_PAUSE: u32 = 4;
 /// What a leader knows of those who are behind its log.
 #[derive(Default)]
 pub(crate) struct Leading {
+    /// When it began to lead.
+    pub(in crate::group) since: Timestamp,
     /// When each was last offered a state, or asked for a portion.
     heard: BTreeMap<ReplicaId, Timestamp>,
     /// How far each was when it last got further in the log.
@@ -47,6 +49,7 @@ impl Leading {
     /// A term of leading begins.
     pub(in crate::group) fn begin(&mut self, now: Timestamp) {
         *self = Self {
+            since: now,
             needed: now,
             ..Self::default()
         };
@@ -70,9 +73,8 @@ impl Group {
     }
 
     fn is_mark_used(&self, shared: &Shared) -> bool {
-        let timeout = shared.config.timing.election_timeout();
-        let is_recent = |heard: &Timestamp| shared.now.since(*heard) < timeout;
-        self.mark.is_some() && self.leading.heard.values().any(is_recent)
+        let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.is_recent(shared, *replica, *heard);
+        self.mark.is_some() && self.leading.heard.iter().any(is_recent)
     }
 
     /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
@@ -115,7 +117,7 @@ impl Group {
             let replica = ReplicaId(*replica);
             if progress.state == ProgressState::Snapshot {
                 let heard = self.leading.heard.get(&replica);
-                let is_silent = heard.is_none_or(|heard| now.since(*heard) >= timeout);
+                let is_silent = heard.is_none_or(|heard| !self.is_recent(shared, replica, *heard));
                 if is_silent {
                     silent.push(replica);
                 } else {
@@ -127,7 +129,8 @@ impl Group {
                 if progress.matched > *matched {
                     (*matched, *since) = (progress.matched, now);
                 }
-                is_needed |= progress.matched >= mark && now.since(*since) < timeout;
+                let since: Timestamp = *since;
+                is_needed |= progress.matched >= mark && self.is_recent(shared, replica, since);
             }
         }
         for replica in silent {

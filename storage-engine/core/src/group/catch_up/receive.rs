@@ -175,7 +175,7 @@ impl Group {
             self.abandon_transfer(shared);
         }
         self.receiver
-            .take_if(|receiver| shared.now.since(receiver.heard) >= SILENCE_MAX);
+            .take_if(|receiver| shared.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
         self.book_transfer(shared);
         self.ask_next(shared);
     }
