@@ -10,11 +10,13 @@ use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, salvage};
+use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
+use crate::meta::group::MetaLeader;
 use crate::peers::{convert, report, route, rules, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -123,6 +125,12 @@ async fn news(engine: &Engine, is_following: bool) -> Option<Arc<Catalogue>> {
     news
 }
 
+/// Waits until a replica of the meta group here knows its leader.
+async fn led_as_member(engine: &Engine) {
+    let mut leader: Receiver<MetaLeader> = engine.meta.watch_leader();
+    while !(engine.meta.counts() && engine.meta.has_leader()) && leader.changed().await.is_ok() {}
+}
+
 impl Task {
     async fn pass(&mut self, engine: &Arc<Engine>) {
         if let Err(problem) = super::refound::follow(engine).await {
@@ -151,8 +159,11 @@ impl Task {
         // does not serve yet must not ask for it.
         self.watched.take_if(|at| made.is_err() || at.elapsed() >= PERIOD);
         if made.is_ok() && !engine.meta.counts() && self.watched.is_none() {
-            self.take_catalogue(engine, route::current_catalogue(engine).await)
-                .await;
+            // A member whose disk is late asks like an outsider, and each offline engine costs it a timeout.
+            tokio::select! {
+                fetched = route::current_catalogue(engine) => self.take_catalogue(engine, fetched).await,
+                () = led_as_member(engine) => {}
+            }
         }
         engine.meta.publish_leader();
         if engine.meta.has_leader() {
