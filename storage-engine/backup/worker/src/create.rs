@@ -296,6 +296,7 @@ impl Cluster {
                 labels,
             },
             base: None,
+            trusts_base: false,
             origin: volume
                 .origin
                 .and_then(|origin| origin.name.split('@').next()?.rsplit('/').next().map(str::to_owned)),

@@ -114,7 +114,10 @@ impl<'a> Attempt<'a> {
         copy(plan, source, &mut packer)?;
         let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
         let turn: u64 = self.base.as_ref().map_or(0, |base| base.next_sample_block);
-        let survey = Survey::of(self.repository, self.id, &layers, &packer.lost, turn)?;
+        let mut survey: Survey = Survey::of(self.repository, self.id, &layers, &packer.lost, turn)?;
+        if is_incremental && self.request.trusts_base {
+            survey.postpone_downloads(turn);
+        }
         let mut manifest: Manifest = self.describe(&packer, layers, &survey);
         manifest.pack_bytes = self.repository.measure(self.id, &manifest)?;
         let agrees: bool = Mutation::NoSample.is_on() || survey.agrees_with(self.repository, source)?;

@@ -46,6 +46,8 @@ pub struct Request {
     pub origin: Option<String>,
     /// Until when nobody is to be able to delete it.
     pub locked_until_unix_s: Option<u64>,
+    /// Downloads no sample, unless the base turns out to be unusable.
+    pub trusts_base: bool,
 }
 
 /// A backup that is committed.

@@ -81,6 +81,12 @@ impl Survey {
         })
     }
 
+    /// Leaves this turn to a later backup. Holes are still compared, which needs only the volume.
+    pub(super) fn postpone_downloads(&mut self, turn: u64) {
+        self.extents.clear();
+        self.next_turn = turn;
+    }
+
     pub(super) fn sampled_bytes(&self) -> u64 {
         self.extents
             .iter()

@@ -9,6 +9,10 @@ use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Figures, Manifest, Subject};
 use crate::repository::Repository;
 
+/// Only a volume's first changed round in each such period downloads a sample, and the first after a failover. Fixed periods need no
+/// state, so the budget also holds for workers that send one round each.
+const SAMPLE_PERIOD_S: u64 = 6 * 3600;
+
 /// A volume's backup, what it has cost, and the bytes that it lacks.
 type Uploaded = (BackupId, Figures, u64);
 
@@ -154,6 +158,8 @@ impl Replicator<'_> {
             {
                 return Ok((id, Figures::default(), 0));
             }
+            request.trusts_base = manifest.subject.cluster == request.subject.cluster
+                && id.created_unix_s / SAMPLE_PERIOD_S == request.created_unix_s / SAMPLE_PERIOD_S;
             request.base = Some((id, manifest.subject.snapshot));
         }
         for id in repository
