@@ -1,5 +1,6 @@
 //! What the commands about backups have in common.
 
+use cairn_backup::restore::TargetSource;
 use cairn_backup::{Cluster, Credentials, Error, Location, Provider, Repository, Target};
 use tokio::runtime::Handle;
 
@@ -37,18 +38,9 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn target(&self, name: &str) -> Result<Target, CliError> {
-        let mut target: Target = self
-            .targets
-            .holder(name)
-            .and_then(|holder| holder.load(name))
-            .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))?;
-        if let Location::Bucket(bucket, kept) = &mut target.location
-            && !kept.is_identity()
-            && let Some(given) = credentials(bucket.provider())
-        {
-            *kept = given;
-        }
-        Ok(target)
+        self.targets
+            .find(name)
+            .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))
     }
 
     pub(super) fn open(&self, target: &str) -> Result<Repository, CliError> {
@@ -59,6 +51,23 @@ impl<'a> Job<'a> {
 
     pub(super) fn cluster(&self) -> Result<Cluster, CliError> {
         self.cluster.clone()
+    }
+}
+
+impl TargetSource for KnownTargets {
+    fn is_empty(&self) -> bool {
+        self.names().is_empty()
+    }
+
+    fn find(&self, name: &str) -> Result<Target, Error> {
+        let mut target: Target = self.holder(name)?.load(name)?;
+        if let Location::Bucket(bucket, kept) = &mut target.location
+            && !kept.is_identity()
+            && let Some(given) = credentials(bucket.provider())
+        {
+            *kept = given;
+        }
+        Ok(target)
     }
 }
 

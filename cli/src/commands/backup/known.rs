@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use cairn_backup::{Error, Target, Targets};
 
+#[derive(Clone)]
 pub(super) struct KnownTargets {
     /// Where new ones go.
     pub(super) own: Targets,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cairn_api::control::{SleepOrder, Volume};
-use cairn_backup::restore::{attend, is_whole};
+use cairn_backup::restore::{attend, is_whole, origin_of};
 use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Repository, SCRUB_DAYS, now_unix_s};
 
 use super::job::{Job, told};
@@ -69,6 +69,13 @@ pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(
 
 pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
+    // A sleep cannot be resumed, so it must not end unless this command can read the backup.
+    let found: Volume = cluster.volume(name).map_err(told)?;
+    if found.asleep
+        && let Some((target, hold)) = target_of(&found).zip(origin_of(&found))
+    {
+        job.open(target)?.held(&hold).map_err(told)?;
+    }
     let volume: Volume = cluster.wake(name).map_err(told)?;
     if let Some(target) = target_of(&volume) {
         let repository: Repository = job.open(target)?;
@@ -126,7 +133,7 @@ pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), C
     let cluster: Cluster = job.cluster()?;
     let _restorer = attend(
         Context::new(job.global)?.engines,
-        job.targets.own.clone(),
+        job.targets.clone(),
         job.runtime.clone(),
         remark,
     );
@@ -156,7 +163,7 @@ pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), C
                 },
             );
         }
-        for target in job.targets.own.names() {
+        for target in job.targets.names() {
             once_in(MAINTENANCE_PAUSE, format!("maintenance of {target}"), &|| {
                 maintain(&cluster, &target, &job.open(&target)?, keep_woken)
             });

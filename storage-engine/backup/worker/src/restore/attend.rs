@@ -1,7 +1,7 @@
 //! A background loop that fills every volume being restored from a known target, whichever program began the restore. If several programs
 //! run it, one of them gets each volume and the others stand by.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -18,16 +18,35 @@ use crate::target::{Target, Targets};
 /// Between two looks.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// The targets that a program may use. They can change while it runs.
+pub trait TargetSource: Send + 'static {
+    /// Whether there is none.
+    fn is_empty(&self) -> bool;
+    /// The target of this name.
+    fn find(&self, name: &str) -> Result<Target>;
+}
+
+impl TargetSource for Targets {
+    fn is_empty(&self) -> bool {
+        self.names().is_empty()
+    }
+
+    fn find(&self, name: &str) -> Result<Target> {
+        self.load(name)
+    }
+}
+
 /// Begins in a thread, which looks at once when it is sent something, and takes no more volumes when the sender is dropped.
-/// `warn` is told of each restore that fails.
-pub fn attend(engines: Engines, targets: Targets, runtime: Handle, warn: fn(&str)) -> SyncSender<()> {
+/// `warn` is told of each restore that fails, and once of each whose target is unknown.
+pub fn attend(engines: Engines, targets: impl TargetSource, runtime: Handle, warn: fn(&str)) -> SyncSender<()> {
     let (sender, calls) = mpsc::sync_channel(1);
     thread::spawn(move || {
         let mut jobs: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
+        let mut skipped: BTreeSet<u64> = BTreeSet::new();
         while calls.recv_timeout(PAUSE) != Err(RecvTimeoutError::Disconnected) {
             jobs.retain(|_, job| !job.is_finished());
-            if !targets.names().is_empty()
-                && let Err(error) = look(&engines, &targets, &runtime, warn, &mut jobs)
+            if !targets.is_empty()
+                && let Err(error) = look(&engines, &targets, &runtime, warn, &mut jobs, &mut skipped)
             {
                 tracing::debug!(%error, "cannot check for pending restores");
             }
@@ -38,10 +57,11 @@ pub fn attend(engines: Engines, targets: Targets, runtime: Handle, warn: fn(&str
 
 fn look(
     engines: &Engines,
-    targets: &Targets,
+    targets: &impl TargetSource,
     runtime: &Handle,
     warn: fn(&str),
     jobs: &mut BTreeMap<u64, JoinHandle<()>>,
+    skipped: &mut BTreeSet<u64>,
 ) -> Result<()> {
     let cluster = Cluster::connect(engines, runtime)?;
     let request = api::ListVolumesRequest {
@@ -56,14 +76,17 @@ fn look(
         .into_iter()
         .filter(|volume| origin_of(volume).is_some() && !is_whole(volume))
     {
-        let target: Option<Target> = volume
-            .origin
-            .as_ref()
-            .and_then(|origin| targets.load(origin.name.split_once('/')?.0).ok());
-        if let Some(target) = target {
-            let cluster: Cluster = cluster.clone();
-            jobs.entry(volume.volume_id)
-                .or_insert_with(|| thread::spawn(move || fill(&cluster, &target, &volume, warn)));
+        let path: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
+        match targets.find(path.split('/').next().unwrap_or_default()) {
+            Ok(target) => {
+                let cluster: Cluster = cluster.clone();
+                jobs.entry(volume.volume_id)
+                    .or_insert_with(|| thread::spawn(move || fill(&cluster, &target, &volume, warn)));
+            }
+            Err(error) if skipped.insert(volume.volume_id) => {
+                warn(&format!("volume '{}' is left to another worker: {error}", volume.name));
+            }
+            Err(_) => {}
         }
     }
     Ok(())

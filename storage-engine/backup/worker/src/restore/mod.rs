@@ -20,7 +20,7 @@ use cairn_backup_store::random;
 use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
-pub use attend::attend;
+pub use attend::{TargetSource, attend};
 
 /// What a volume was restored from, or is being.
 pub fn origin_of(volume: &api::Volume) -> Option<Hold> {
