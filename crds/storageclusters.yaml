@@ -432,7 +432,7 @@ spec:
                   type: string
                 conditions:
                   default: []
-                  description: "Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines\nhave formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the\nselected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas. Protected: no drain or node\npool upgrade is known to endanger a volume."
+                  description: "Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines\nhave formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the\nselected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas. Protected: no drain or node\npool upgrade is known to endanger a volume. Healthy: `cairn status` finds no problem."
                   items:
                     properties:
                       lastTransitionTime:

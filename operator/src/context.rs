@@ -52,6 +52,8 @@ pub(crate) struct Context {
     pub(crate) leaving: Mutex<BTreeMap<String, Finding>>,
     /// What was last found about risks from leaving nodes, for the StorageCluster.
     pub(crate) protection: Mutex<Option<Finding>>,
+    /// The last diagnosis, for the StorageCluster.
+    pub(crate) diagnosis: Mutex<Option<Finding>>,
     recorder: Recorder,
 }
 
@@ -78,6 +80,7 @@ impl Context {
             leaving: Mutex::default(),
             volumes: Mutex::default(),
             protection: Mutex::default(),
+            diagnosis: Mutex::default(),
             client,
             watching,
             urgent,

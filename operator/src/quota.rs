@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cairn_api::{control as api, quota};
-use cairn_client::{Engines, Failure};
+use cairn_client::{Engines, Failure, diagnosis};
 use kube::{Api, ResourceExt as _};
 
 use crate::conditions::{Finding, State, conditions, news};
@@ -170,17 +170,7 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
 async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, refusal: Option<&str>) -> Result<()> {
     let limits: BTreeMap<String, u64> = combined(&[&object.spec]).limits.into_iter().collect();
     let used = |resource: &str| tenant.used.get(resource).copied().unwrap_or(0);
-    let high: Vec<String> = limits
-        .iter()
-        .filter(|(resource, limit)| used(resource) >= (**limit - **limit / 5).max(1))
-        .map(|(resource, limit)| {
-            format!(
-                "{resource}: {} of {}",
-                quota::amount(resource, used(resource)),
-                quota::amount(resource, *limit)
-            )
-        })
-        .collect();
+    let high: Vec<String> = diagnosis::nearly_used(tenant, &limits);
     let unenforced: Option<&str> = (object.spec.classes.is_some() && !context.args.quota_classes)
         .then_some("classes needs the Helm value quotas.enforceClasses=true");
     let findings: [Finding; 2] = [

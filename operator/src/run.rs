@@ -116,6 +116,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
                 defaults::retry(context, refused),
                 certificate_renewal::run(context),
                 cluster::run(context.clone()),
+                cluster::diagnosis::run(context),
                 node::run(context.clone()),
                 pool::run(context.clone()),
                 schedule::run(context.clone()),

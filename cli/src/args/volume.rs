@@ -139,7 +139,7 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "TARGET")]
         to: Option<String>,
     },
-    /// Restore a sleeping volume. It can be used at once
+    /// Restore a sleeping volume, or complete a restore. It can be used at once
     #[command(after_help = "Examples:
   cairn volume wake data")]
     Wake(NameArgs),

@@ -1,23 +1,19 @@
 //! The state of a whole cluster at one poll: its inventory, its engines' measurements, and its problems.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_api::control as api;
+pub(crate) use cairn_client::diagnosis::activity;
+use cairn_client::diagnosis::{Observation, diagnose};
 use cairn_client::{Engines, joining};
-use tonic::Response;
 
 use crate::error::CliError;
-use crate::health::diagnosis;
 use crate::views::{ClusterView, NodeView, ProblemView};
 
 /// See the module. What engines of earlier releases or without a majority cannot tell is empty.
 pub(crate) struct ClusterState {
     pub(crate) cluster: ClusterView,
     pub(crate) health: api::Health,
-    /// The names of the nodes that were declared lost, and that nobody has removed or replaced since.
-    pub(crate) lost: BTreeSet<String>,
-    /// The deleted volumes whose data is kept, and has lost blocks.
-    pub(crate) deleted_with_losses: Vec<String>,
     pub(crate) engines: Vec<api::EngineActivity>,
     /// By their ids.
     pub(crate) disks: BTreeMap<String, api::DiskActivity>,
@@ -38,12 +34,6 @@ pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
     sum.p99_seconds = sum.p99_seconds.into_iter().chain(more.p99_seconds).reduce(f64::max);
 }
 
-/// Empty if no engine tells it.
-pub(crate) async fn activity(engines: &Engines, request: api::GetActivityRequest) -> api::Activity {
-    let told = engines.glance(async move |client| client.get_activity(request).await);
-    told.await.map(Response::into_inner).unwrap_or_default()
-}
-
 impl ClusterState {
     pub(crate) async fn take(engines: &Engines) -> Result<Self, CliError> {
         Self::take_with(engines, api::GetActivityRequest::default()).await
@@ -52,55 +42,23 @@ impl ClusterState {
     /// With the history that `request` asks the engines for.
     pub(crate) async fn take_with(engines: &Engines, request: api::GetActivityRequest) -> Result<Self, CliError> {
         let (status, activity) = tokio::join!(joining::cluster(engines), activity(engines, request));
-        let status: api::ClusterStatus = status?;
-        // Each engine would look for a leader for seconds.
-        let health: Option<Response<api::Health>> = match status.meta_leader.is_empty() {
-            true => None,
-            false => {
-                engines
-                    .glance(async |client| client.get_health(api::GetHealthRequest { without_leader: true }).await)
-                    .await
-            }
-        };
-        Ok(Self::new(
-            &status,
-            health.map(Response::into_inner).unwrap_or_default(),
-            activity,
-        ))
-    }
-
-    pub(crate) fn new(status: &api::ClusterStatus, health: api::Health, mut activity: api::Activity) -> Self {
-        activity.engines.sort_by(|one, other| one.node.cmp(&other.node));
+        let mut seen: Observation = Observation::complete(engines, status?, activity).await;
+        let problems: Vec<ProblemView> = diagnose(&seen);
         let (mut disks, mut loads) = (BTreeMap::new(), BTreeMap::new());
-        for engine in &mut activity.engines {
+        for engine in &mut seen.engines {
             disks.extend(engine.disks.drain(..).map(|disk| (disk.disk_id.clone(), disk)));
             for (volume, load) in &engine.volumes {
                 add(loads.entry(*volume).or_default(), load);
             }
         }
-        let present = || {
-            status
-                .nodes
-                .iter()
-                .filter(|node| node.reachable || !node.gone)
-                .flat_map(|node| &node.spec)
-        };
-        let lost = status
-            .former_nodes
-            .iter()
-            .filter(|former| former.fate == "lost" && present().all(|spec| spec.name != former.name));
-        let mut look = Self {
-            lost: lost.map(|former| former.name.clone()).collect(),
-            deleted_with_losses: status.deleted_with_losses.clone(),
-            cluster: ClusterView::new(status),
-            health,
-            engines: activity.engines,
+        Ok(Self {
+            cluster: ClusterView::new(&seen.cluster),
+            health: seen.health,
+            engines: seen.engines,
             disks,
             loads,
-            problems: Vec::new(),
-        };
-        look.problems = diagnosis::problems(&look);
-        look
+            problems,
+        })
     }
 
     pub(crate) fn health_of(&self, node: &NodeView) -> Option<&api::NodeHealth> {

@@ -1,4 +1,3 @@
-//! A cluster's health: its state at one instant ([`look`]), and the problems that follow from it ([`diagnosis`]).
+//! A cluster's state at one instant, with the problems that [`cairn_client::diagnosis`] finds in it.
 
-pub(crate) mod diagnosis;
 pub(crate) mod look;

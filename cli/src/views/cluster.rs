@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use cairn_api::control;
 use cairn_api::units::ByteSize;
-use cairn_client::regions;
+use cairn_client::disks::{self, DiskStatus};
+use cairn_client::words::without_errno;
 use serde::Serialize;
 
-use super::disk::is_gateway;
 use super::table::{Column, layout, properties};
 use super::volume::{NodeNames, VolumeListView, VolumeView};
 use super::{DiskView, View, count, non_empty, or_nothing};
@@ -73,43 +73,15 @@ fn state_name(state: control::NodeState) -> &'static str {
     }
 }
 
-/// The node knows its disks' free space; the catalogue knows which disks it ever had. One that the node cannot read has no
-/// id of its own word, and is the catalogue's at the same path.
-fn disks(spec: &control::NodeSpec, info: Option<&control::NodeInfo>) -> Vec<DiskView> {
-    let recorded: Vec<control::Disk> = regions::disks(&spec.disks);
-    let Some(info) = info else {
-        return recorded
-            .iter()
-            .filter(|disk| !is_gateway(disk))
-            .map(|disk| DiskView::new(disk, &spec.name, false))
-            .collect();
-    };
-    let mut live = regions::disks(&info.disks);
-    live.retain(|disk| !is_gateway(disk));
-    let mut missing = Vec::new();
-    for known in recorded.iter().filter(|disk| !is_gateway(disk)) {
-        if live.iter().any(|disk| disk.disk_id == known.disk_id) {
-            continue;
-        }
-        match live
-            .iter_mut()
-            .find(|disk| disk.disk_id.is_empty() && disk.path == known.path)
-        {
-            Some(nameless) => nameless.disk_id.clone_from(&known.disk_id),
-            None => missing.push(DiskView::missing(known, &spec.name)),
-        }
-    }
-    let mut disks: Vec<DiskView> = live.iter().map(|disk| DiskView::new(disk, &spec.name, true)).collect();
-    disks.extend(missing);
-    disks
-}
-
 impl NodeView {
     /// From the catalogue's entry and, where it answered, the node's own word.
     pub fn new(status: &control::NodeStatus, replacements: &[control::Replacement]) -> Self {
         let spec = status.spec.clone().unwrap_or_default();
         let info = status.info.as_ref();
-        let disks = disks(&spec, info).into_iter();
+        let disks = disks::of_node(status).into_iter().map(|(disk, known)| match known {
+            DiskStatus::Missing => DiskView::missing(&disk, &spec.name),
+            _ => DiskView::new(&disk, &spec.name, info.is_some()),
+        });
         let disks = disks.map(|disk| disk.with_replacements(replacements)).collect();
         Self {
             node_id: spec.node_id.clone(),
@@ -132,7 +104,7 @@ impl NodeView {
 
     /// Why it does not answer, without the number of the error.
     pub(crate) fn trouble(&self) -> Option<&str> {
-        self.problem.as_ref()?.split(" (os error").next()
+        self.problem.as_deref().map(without_errno)
     }
 
     fn row(&self) -> Vec<String> {

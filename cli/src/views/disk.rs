@@ -2,6 +2,7 @@
 
 use cairn_api::control::{self, DiskCondition};
 use cairn_api::units::ByteSize;
+use cairn_client::disks::{self, DiskStatus};
 use serde::Serialize;
 
 use super::disk_health::DiskHealthView;
@@ -54,30 +55,6 @@ pub struct DiskView {
     pub health: Option<DiskHealthView>,
 }
 
-/// What the cluster knows of a disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskStatus {
-    /// Its engine has reported this.
-    Reported(DiskCondition),
-    /// Its engine does not answer.
-    Unknown,
-    /// Its engine answers, and does not have it.
-    Missing,
-    /// It was replaced or removed.
-    Removed,
-}
-
-impl DiskStatus {
-    /// How full the disk is, if writes to it wait for garbage collection.
-    pub(crate) const fn shortage(self) -> Option<&'static str> {
-        match self {
-            Self::Reported(DiskCondition::NearlyFull) => Some("nearly full"),
-            Self::Reported(DiskCondition::Full) => Some("full"),
-            _ => None,
-        }
-    }
-}
-
 /// What takes a disk's place, and how far that is.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub struct GivenUpView {
@@ -91,17 +68,10 @@ pub struct GivenUpView {
     pub done: bool,
 }
 
-/// Whether it only serves volumes of other disks, which makes it none in the eyes of people. Engines of earlier versions name no
-/// pool, but a size.
-pub(crate) fn is_gateway(disk: &control::Disk) -> bool {
-    disk.pool.is_empty() && disk.size_bytes == 0 && !disk.disk_id.is_empty()
-}
-
 impl DiskView {
     /// From the API's answer; `live` if the node itself said it.
     pub fn new(disk: &control::Disk, node: &str, live: bool) -> Self {
         let condition: DiskCondition = disk.condition();
-        let is_crowded: bool = condition.serves() && condition != DiskCondition::Ok;
         Self {
             status: if live {
                 DiskStatus::Reported(condition)
@@ -125,19 +95,7 @@ impl DiskView {
             leaving: false,
             health: disk.health.as_ref().filter(|_| live).map(DiskHealthView::new),
             grown_to_bytes: Some(disk.grown_to_bytes).filter(|bytes| *bytes > 0),
-            fullest_regions: (disk.regions > 1 && is_crowded).then(|| {
-                let with: &str = match disk.crowded_volumes.len() {
-                    0 => "",
-                    1 => ", with volume ",
-                    _ => ", with volumes such as ",
-                };
-                format!(
-                    "in {} of {} regions{with}{}",
-                    disk.regions_in_state,
-                    disk.regions,
-                    disk.crowded_volumes.join(", ")
-                )
-            }),
+            fullest_regions: disks::fullest_regions(disk),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The health of a disk that serves.
 
-use cairn_api::control::{self, DiskSymptom};
+use cairn_api::control;
+use cairn_client::disks::describe_symptom;
 use serde::Serialize;
 
 /// What is known of a disk's health.
@@ -16,7 +17,7 @@ pub struct DiskHealthView {
     pub nvme: Option<NvmeView>,
     /// The symptoms, for people.
     #[serde(skip)]
-    pub(crate) reasons: String,
+    reasons: String,
 }
 
 /// The health log of an NVMe drive.
@@ -32,29 +33,9 @@ pub struct NvmeView {
     pub media_errors: u64,
 }
 
-/// A symptom's name, and its description.
-fn describe(symptom: i32) -> (&'static str, &'static str) {
-    match DiskSymptom::try_from(symptom).unwrap_or_default() {
-        DiskSymptom::Unlinked => (
-            "unlinked",
-            "its file was deleted or replaced, so its data is lost when the engine stops",
-        ),
-        DiskSymptom::Unstartable => (
-            "unstartable",
-            "it was truncated or overwritten, or does not keep what is written to it, so it may not start again",
-        ),
-        DiskSymptom::BadBlocks => ("bad-blocks", "it keeps losing blocks"),
-        DiskSymptom::SpareLow => ("spare-low", "the drive is running out of spare capacity"),
-        DiskSymptom::Unreliable => ("unreliable", "the drive reports degraded reliability"),
-        DiskSymptom::ReadOnly => ("read-only", "the drive has become read-only"),
-        DiskSymptom::PowerLossProtection => ("power-loss-protection", "the drive's power-loss protection has failed"),
-        DiskSymptom::Unspecified => ("unknown", "a later release of this command can say why"),
-    }
-}
-
 impl DiskHealthView {
     pub(crate) fn new(health: &control::DiskHealth) -> Self {
-        let (names, reasons): (Vec<&str>, Vec<&str>) = health.symptoms.iter().copied().map(describe).unzip();
+        let (names, reasons): (Vec<&str>, Vec<&str>) = health.symptoms.iter().copied().map(describe_symptom).unzip();
         Self {
             failing: !names.is_empty(),
             symptoms: names.into_iter().map(str::to_owned).collect(),

@@ -45,15 +45,15 @@ pub use backup::{
 pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
 pub use bin::{BinEntryView, BinView};
 pub use branch::BranchView;
+pub use cairn_client::diagnosis::Problem as ProblemView;
+pub use cairn_client::disks::DiskStatus;
+pub(crate) use cairn_client::disks::is_gateway;
 pub use change::{ChangeListView, ChangeView};
 pub use cluster::{AddedView, ClusterView, InitView, NodeView};
 pub use copy::{CopyListView, ReleasedView};
 pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolView};
 pub use diff::{ChangedExtentView, SnapshotDiffView};
-pub(crate) use disk::is_gateway;
-pub use disk::{
-    ClearedView, DiskListView, DiskStatus, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView,
-};
+pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
 pub use disk_health::{DiskHealthView, NvmeView};
 pub use disk_removal::DiskRemovalView;
 pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};
@@ -66,7 +66,7 @@ pub use migration::{MigrationListView, MigrationState, MigrationView};
 pub use node::{DrainView, HealthView, NodeHealthView, ReturnedView};
 pub use orphan::{OrphanListView, OrphanView};
 pub use preflight::{Check, PreflightView, Verdict};
-pub use problem::{AlertsView, ClusterStatusView, ProblemView, RunbookListView, StatusView};
+pub use problem::{AlertsView, ClusterStatusView, RunbookListView, StatusView};
 pub use rebuilds::{RebuildView, RebuildsView};
 pub use replacement::{CancelledReplacementView, ReplacementItemView, ReplacementView};
 pub(crate) use replica_state::ReplicaState;
@@ -75,11 +75,12 @@ pub use salvage::SalvageView;
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
 pub use tenant::{TenantListView, TenantView, TermsView};
-pub(crate) use volume::claim_of;
 pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
 pub use watch::{DashboardView, ReportView};
 
 pub(crate) use cairn_api::units::counted as count;
+use cairn_client::words::printable;
+pub(crate) use cairn_client::words::{claim_of, span};
 use serde::Serialize;
 
 /// A result that can be printed.
@@ -106,19 +107,4 @@ pub(crate) fn size(bytes: Option<u64>) -> String {
             .map(|bytes| cairn_api::units::ByteSize(bytes).to_string())
             .as_deref(),
     )
-}
-
-/// Seconds in the largest unit of which they are at least two.
-pub(crate) fn span(seconds: u64) -> String {
-    let units: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
-    let (length, unit) = units
-        .into_iter()
-        .find(|(length, _)| seconds >= 2 * length)
-        .unwrap_or((1, "s"));
-    format!("{}{unit}", seconds / length)
-}
-
-/// Somebody else's text, without what a terminal would take for a command.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
 }

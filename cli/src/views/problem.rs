@@ -1,23 +1,10 @@
 //! Problems: those that a cluster has, and the runbooks of all that it may have.
 
-use cairn_client::problems::{Runbook, Severity};
+use cairn_client::problems::Runbook;
 use serde::Serialize;
 
 use super::table::{Column, layout};
-use super::{ClusterView, RebuildsView, View, count};
-
-/// Something that is wrong now.
-#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct ProblemView {
-    /// That of its runbook.
-    pub id: &'static str,
-    /// How urgent it is.
-    pub severity: Severity,
-    /// What is wrong, and with what.
-    pub sentence: String,
-    /// The first thing to run.
-    pub command: String,
-}
+use super::{ClusterView, ProblemView, RebuildsView, View, count};
 
 fn lines(problems: &[ProblemView]) -> String {
     let told = problems.iter().map(|it| {

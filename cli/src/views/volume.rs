@@ -5,22 +5,20 @@ use std::collections::BTreeMap;
 use cairn_api::limits::BURST_MS_DEFAULT;
 use cairn_api::units::ByteSize;
 use cairn_api::{control, labels};
+use cairn_client::reports::Replication;
+use cairn_client::words;
 use serde::Serialize;
 
 use super::key::EncryptionView;
 use super::replica_state::ReplicaState;
 use super::table::{Column, layout, properties};
-use super::{LostView, RebuildView, View, non_empty, or_nothing, printable, size};
+use super::{LostView, RebuildView, View, claim_of, non_empty, or_nothing, size};
 
 /// Node names by node id.
 pub type NodeNames = BTreeMap<String, String>;
 
 /// NAMESPACE/NAME of claims, by the names of their volumes.
 pub type ClaimNames = BTreeMap<String, String>;
-
-pub(crate) fn claim_of(volume: &control::Volume) -> Option<String> {
-    volume.labels.get(labels::CLAIM).map(|claim| printable(claim))
-}
 
 /// A volume, with its replicas.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -92,6 +90,9 @@ pub struct VolumeView {
     /// Whether it gets recovery points.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recovery_points: bool,
+    /// Its copy in another cluster, and this cluster's role in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     /// Its tenant, zones and policies.
     #[serde(flatten)]
     pub terms: super::TermsView,
@@ -260,6 +261,7 @@ impl VolumeView {
             attached_to: non_empty(&volume.attached_to),
             bin_s: volume.bin_s,
             recovery_points: volume.recovery_points,
+            replication: Replication::of(volume),
             terms: super::TermsView::new(volume),
             rebuilds: RebuildView::all(volume),
             shared_with: volume.shared_with.clone(),
@@ -304,20 +306,11 @@ impl VolumeView {
 
     /// What to write for it in a command: its claim, if that leads to it and needs no quotes.
     pub(crate) fn word(&self) -> &str {
-        let is_plain = |claim: &&str| {
-            let is_part = |part: &str| {
-                part.starts_with(char::is_alphanumeric)
-                    && part
-                        .bytes()
-                        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
-            };
-            claim.split('/').map(is_part).eq([true; 2])
-        };
-        let claim: Option<&str> = self
-            .claim
-            .as_deref()
-            .filter(|_| !self.labels.contains_key(labels::ORPHANED));
-        claim.filter(is_plain).unwrap_or(&self.name)
+        words::argument(
+            &self.name,
+            self.claim.as_deref(),
+            self.labels.contains_key(labels::ORPHANED),
+        )
     }
 
     /// Its size, and how much of it is not there yet.
@@ -458,6 +451,7 @@ impl View for VolumeView {
         pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
         pairs.extend(self.terms.pairs());
         pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));
+        pairs.extend(self.replication.as_ref().map(|own| ("Replication", own.to_string())));
         pairs.extend(self.iscsi_target.clone().map(|target| ("iSCSI target", target)));
         if let Some(claim) = &self.claim {
             pairs.insert(1, ("PVC", claim.clone()));

@@ -12,6 +12,7 @@ mod apply;
 mod build;
 mod canary;
 mod dereference;
+pub(crate) mod diagnosis;
 mod encryption;
 mod formation;
 mod identity;

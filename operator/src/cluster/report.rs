@@ -52,6 +52,9 @@ pub(super) async fn report(
     findings.push(applied.placed.clone());
     findings.extend(seen.health().map(volumes::healing));
     findings.extend(context.protection.lock().await.clone());
+    // The diagnosis gets no events: they would repeat those of other conditions and resources.
+    let announced: usize = findings.len();
+    findings.extend(context.diagnosis.lock().await.clone());
     let status = StorageClusterStatus {
         observed_generation: object.metadata.generation.unwrap_or_default(),
         cluster_id: cluster_id(seen).or_else(|| old.cluster_id.clone()),
@@ -74,7 +77,9 @@ pub(super) async fn report(
         &status,
     )
     .await?;
-    context.tell(object, &news(&old.conditions, &findings)).await;
+    context
+        .tell(object, &news(&old.conditions, &findings[..announced]))
+        .await;
     tracing::debug!(cluster = object.name_any(), is_ready, "reconciled the StorageCluster");
     Ok(pause)
 }

@@ -227,7 +227,7 @@ pub(crate) struct StorageClusterStatus {
     /// Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines
     /// have formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the
     /// selected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas. Protected: no drain or node
-    /// pool upgrade is known to endanger a volume.
+    /// pool upgrade is known to endanger a volume. Healthy: `cairn status` finds no problem.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,

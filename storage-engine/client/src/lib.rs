@@ -1,16 +1,19 @@
 //! The client library that the command line, the CSI driver and the operator share: calls to engines with failover and one deadline,
-//! cluster bootstrap, and the list of a machine's block devices.
+//! cluster bootstrap, the diagnosis of problems, and the list of a machine's block devices.
 #![forbid(unsafe_code)]
 
 mod attach;
 pub mod bootstrap;
 pub mod compat;
+pub mod diagnosis;
+pub mod disks;
 mod engines;
 mod failure;
 pub mod joining;
 pub mod nbd;
 pub mod problems;
 pub mod regions;
+pub mod reports;
 pub mod revert;
 pub mod settings;
 pub mod sysfs;
@@ -18,6 +21,7 @@ mod transport;
 pub mod tunnel;
 mod waiting;
 pub mod watch;
+pub mod words;
 
 pub use attach::attach_from;
 pub use engines::NO_QUORUM;

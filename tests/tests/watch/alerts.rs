@@ -29,10 +29,9 @@ const NOT_MADE: [&str; 8] = [
     "SnapshotsOverdue",
 ];
 /// Engines tell of these after minutes and after hours.
-const NOT_IN_STATUS: [&str; 5] = [
+const NOT_IN_STATUS: [&str; 4] = [
     "AvailabilityBudgetBurn",
     "LatencyBudgetBurn",
-    "QuotaNearlyUsed",
     "WritesSlow",
     "DiskFullSoon",
 ];

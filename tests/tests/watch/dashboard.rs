@@ -124,9 +124,26 @@ impl Visitor {
         .iter()
         .try_for_each(|text| browser.sees(text))?;
         stalls::ok(|| cluster.cairn().args(["volume", "delete", "copy"]))?;
+        browser.click("Overview")?;
+        browser.sees("1 volume has a failed backup: shop/search-index")?;
+        self.see_protection(cluster)?;
+        browser.click("Backups")?;
         stalls::ok(|| backup("delete nas/pvc-5d8ab7e4@tuesday"))?;
         stalls::ok(|| backup("target remove broken"))?;
         browser.sees("Backed up\n0\nOlder than 2 days\n0\nFailed\n0\nNone recorded\n4")
+    }
+
+    fn see_protection(&self, cluster: &Cluster) -> Result<()> {
+        let cairn = |words: &str| stalls::ok(|| s3::as_user(cluster.cairn(), cluster.dir()).args(words.split(' ')));
+        cairn("volume create ledger --size 1MiB --bin 3d --points on")?;
+        cairn("copy create nas/books ledger")?;
+        self.visit(&["Replication"], "ledger\tPrimary in copy books", "replication")?;
+        self.visit(&["ledger"], "cairn volume points ledger", "points")?;
+        self.browser.click("Bin")?;
+        cairn("copy delete nas/books")?;
+        cairn("volume delete ledger --force")?;
+        self.visit(&[], "ledger", "bin")?;
+        cairn("bin empty --yes").map(drop)
     }
 
     fn look_around(&self) -> Result<()> {

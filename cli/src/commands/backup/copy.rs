@@ -55,7 +55,7 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
         CopyCommand::Delete { path, force } => return delete(job, path, *force),
         CopyCommand::Release { volumes, yes } => return release(job, volumes, *yes),
     };
-    let status: Status = worker.status().map_err(told)?;
+    let status: Status = worker.report().map_err(told)?;
     let lacks: Vec<String> = (status.lost_bytes.iter())
         .map(|(volume, bytes)| {
             format!(
@@ -122,20 +122,21 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
 }
 
 fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<CopyWorker, CliError> {
-    let publish = || metrics_file.map_or(Ok(()), |path| write_metrics(path, &worker.status()?));
+    let publish = |status: Result<Status, Error>| metrics_file.map_or(Ok(()), |path| write_metrics(path, &status?));
     if once {
-        worker
-            .turn()
-            .and_then(|_turn| worker.step_with_repairs())
-            .and(publish())
-            .map_err(told)?;
+        let stepped: Result<(), Error> = worker.turn().and_then(|_turn| worker.step_with_repairs());
+        // A failed step may have changed the role. The caller reports after one that has succeeded.
+        if metrics_file.is_some() || !matches!(stepped, Ok(()) | Err(Error::Unavailable(_))) {
+            stepped.clone().and(publish(worker.report())).map_err(told)?;
+        }
+        stepped.map_err(told)?;
     } else {
         let mut last: Option<Result<(), Error>> = None;
         worker.run(
             &AtomicBool::new(false),
             || Ok(()),
-            |result| {
-                let result: Result<(), Error> = result.and(publish());
+            |result, status| {
+                let result: Result<(), Error> = result.and(publish(status));
                 if last.replace(result.clone()).as_ref() != Some(&result) {
                     remark(&result.map_or_else(|error| format!("retrying: {error}"), |()| "replicating".to_owned()));
                 }
@@ -164,6 +165,8 @@ fn write_metrics(path: &Path, status: &Status) -> Result<(), Error> {
 
 /// Carries out a new role. Another worker may get there first, or another cluster take the role.
 fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
+    // If this command is interrupted, the cluster has to know that a failover is open. The step reports an unusable target.
+    drop(worker.report());
     let stepped: Result<(), Error> = match worker.replicator().step(false) {
         Err(Error::Conflict(_)) => worker.replicator().step(false),
         stepped => stepped,

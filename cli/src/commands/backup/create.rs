@@ -13,7 +13,13 @@ use crate::progress::ByteBar;
 use crate::views::{BackupView, BackupsMadeView};
 
 pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliError> {
-    let repository: Repository = job.open(&args.to)?;
+    let repository: Repository = job.open(&args.to).inspect_err(|_| {
+        if let (Ok(cluster), Ok(target)) = (job.cluster(), job.target(&args.to)) {
+            args.volumes
+                .iter()
+                .for_each(|volume| cluster.report_unopened(&target, volume));
+        }
+    })?;
     if args.lock.is_some() {
         job.target(&args.to)?
             .location

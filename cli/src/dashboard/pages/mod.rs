@@ -2,6 +2,7 @@
 
 mod action;
 mod backups;
+mod bin;
 mod changes;
 mod chart;
 mod load;
@@ -10,6 +11,7 @@ mod now;
 mod parts;
 mod problem;
 mod replicas;
+mod replication;
 mod slowness;
 mod space;
 mod usage;
@@ -28,12 +30,14 @@ use crate::views::{ProblemView, span};
 /// Seconds after which what a page shows is marked as old.
 const STALE_S: u64 = 15;
 /// Where each leads, and what it is called.
-const SECTIONS: [(&str, &str); 7] = [
+const SECTIONS: [(&str, &str); 9] = [
     ("./", "Overview"),
     ("volumes", "Volumes"),
     ("space", "Capacity"),
     ("nodes", "Nodes"),
     ("backups", "Backups"),
+    ("replication", "Replication"),
+    ("bin", "Bin"),
     ("usage", "Usage"),
     ("changes", "Audit log"),
 ];
@@ -87,6 +91,8 @@ pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (Status
         "nodes" => nodes::page,
         "without" => nodes::without,
         "backups" => backups::page,
+        "replication" => replication::page,
+        "bin" => bin::page,
         "usage" => usage::page,
         "changes" => changes::page,
         "do" => action::form,

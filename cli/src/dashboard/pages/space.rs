@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::{GetActivityRequest, SpaceSample};
 use cairn_api::units::ByteSize;
+use cairn_client::diagnosis::full_in_s;
 use maud::{Markup, html};
 
 use super::chart::{Chart, Unit};
 use super::parts::{NOTHING, bytes, figure, fullness, link, or_nothing, volume_link};
 use super::{Page, Scene};
-use crate::health::diagnosis::full_in_s;
 use crate::health::look;
 use crate::views::{DiskView, VolumeView, count, size};
 

@@ -1,9 +1,13 @@
-//! One volume: its load and what slows it, its space, its replicas and its snapshots.
+//! One volume: its load and what slows it, its space, its replicas, its snapshots and its recovery points.
 
 use std::time::UNIX_EPOCH;
 
-use cairn_api::control::{EngineActivity, GetActivityRequest, ListSnapshotsRequest, Load, Snapshot};
+use cairn_api::client::STANDBY;
+use cairn_api::control::{
+    EngineActivity, GetActivityRequest, GetVolumeRequest, ListSnapshotsRequest, Load, RecoveryPoint, Snapshot,
+};
 use cairn_api::units::ByteSize;
+use cairn_backup::time_text;
 use maud::{Markup, html};
 
 use super::parts::{bar, figure, health, latency, link, mean, or_nothing, rate, throughput};
@@ -61,19 +65,22 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             section .card { h2 { "Replicas" } (replicas::table(scene, volume)) }
         }
         section .card { h2 { "Snapshots" } (snapshots(scene, volume)) }
+        section .card { h2 { "Recovery points" } (points(scene, volume)) }
         p { a href=(link("changes", &own)) { "Audit log of this volume" } }
     };
     Page::new("Volumes", volume.title(), body)
 }
 
 fn summary(volume: &VolumeView) -> String {
-    let user: String = volume
-        .attached_to
-        .as_ref()
-        .map_or_else(|| "not attached".to_owned(), |user| format!("attached to {user}"));
-    let parts: [Option<String>; 6] = [
+    let user: String = match volume.attached_to.as_deref() {
+        None => "not attached".to_owned(),
+        Some(STANDBY) => "fenced".to_owned(),
+        Some(user) => format!("attached to {user}"),
+    };
+    let parts: [Option<String>; 7] = [
         Some(ByteSize(volume.size_bytes).to_string()),
         Some(user).filter(|_| volume.leader.is_some()),
+        volume.replication.as_ref().map(ToString::to_string),
         volume.pool.as_ref().map(|pool| format!("pool {pool}")),
         volume.encryption.as_ref().map(|_| "encrypted".to_owned()),
         backups::age(volume).map(|age| format!("backed up {age}")),
@@ -174,5 +181,33 @@ fn snapshots(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
             }
         }
         (more)
+    }
+}
+
+fn points(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
+    if !volume.recovery_points {
+        return html! { p .quiet { "They are off." } };
+    }
+    let request: GetVolumeRequest = GetVolumeRequest {
+        name: volume.name.clone(),
+    };
+    let listed: Result<Vec<RecoveryPoint>, CliError> = scene.dashboard.source.ask(async |engines| {
+        let reply = engines.call_once("They cannot be listed", async |client| {
+            client.list_points(request.clone()).await
+        });
+        Ok(reply.await?.into_inner().points)
+    });
+    match listed.as_deref() {
+        Err(error) => html! { p { (error.what) } },
+        Ok(all) => html! {
+            dl .facts {
+                dt { "Points" } dd { (all.len()) }
+                @for (name, point) in [("Oldest", all.first()), ("Newest", all.last())] {
+                    dt { (name) } dd { (or_nothing(point.map(|point| time_text(point.unix_s)))) }
+                }
+                dt { "They keep" } dd { (ByteSize(all.iter().map(|point| point.kept_bytes).sum())) }
+            }
+            (scene.command(&format!("cairn volume points {}", volume.word())))
+        },
     }
 }

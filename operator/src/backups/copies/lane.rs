@@ -45,8 +45,7 @@ impl Lane {
                         .and_then(|_turn| configure(worker.replicator(), wanted, may_create))
                 })
             };
-            worker.run(&own.0, prepare, |result| {
-                let status: Result<Status> = worker.status();
+            worker.run(&own.0, prepare, |result, status| {
                 let mut shared: MutexGuard<'_, Shared> = lock(&own.1);
                 shared.failure = result.and(status.map(|status| shared.status = Some(status))).err();
             });

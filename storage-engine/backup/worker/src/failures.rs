@@ -10,14 +10,17 @@ use cairn_api::control as api;
 use cairn_api::reserved::ASLEEP;
 use cairn_api::reserved::Owner;
 use cairn_backup_core::{Repository, Result};
+pub(crate) use cairn_client::reports::FAILED_BACKUP as LABELS;
 
 use crate::cluster::Cluster;
 use crate::latest::{self, Labels};
+use crate::snapshots::prefix;
+use crate::target::Target;
 
-/// What the keys of these labels begin with.
-pub(crate) const LABELS: &str = "cairn.storage/failed-";
+/// Ends the value of a label for a backup that could not open its target, and so has no snapshot.
+const UNOPENED: &str = "unopened";
 
-/// Whether a volume's labels name a backup that failed after its snapshot was taken, and that no later one has made up for.
+/// Whether a volume's labels name a backup that failed, and that no later one has made up for.
 pub fn has_failed_backup(labels: &BTreeMap<String, String>) -> bool {
     labels.keys().any(|key| key.starts_with(LABELS))
 }
@@ -32,6 +35,12 @@ pub(crate) enum Stage<'a> {
 }
 
 impl Cluster {
+    /// Records that a volume was not backed up, because the target could not be opened.
+    pub fn report_unopened(&self, target: &Target, volume: &str) {
+        let key: String = format!("{LABELS}target-{:.8}", target.id());
+        self.report(volume, &key, &(prefix(&target.key) + UNOPENED));
+    }
+
     /// Updates the labels of failures and of the last backup. It does not wait for engines that are offline: a snapshot that it misses is
     /// left to pruning.
     pub(crate) fn track(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage<'_>) {
@@ -58,6 +67,7 @@ impl Cluster {
                 _ if *failed == snapshot.name => true,
                 Stage::Begun => false,
                 Stage::Failed => *label == own,
+                Stage::Committed(_) if failed.ends_with(UNOPENED) => failed.starts_with(&prefix(repository.key())),
                 // A success does not make up for the failure of a later backup.
                 Stage::Committed(_) => self
                     .look_up(&volume.name, failed)?

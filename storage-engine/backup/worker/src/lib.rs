@@ -17,6 +17,7 @@ mod latest;
 mod lost;
 mod path;
 mod repair;
+mod reports;
 pub mod restore;
 pub mod settings;
 mod sleep;

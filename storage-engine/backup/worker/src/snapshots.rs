@@ -20,7 +20,7 @@ const STALL_MAX: Duration = Duration::from_secs(3600);
 /// How many volumes are listed at a time, which bounds the size of a reply.
 const PAGE_VOLUMES: u32 = 500;
 
-fn prefix(key: &RepositoryKey) -> String {
+pub(crate) fn prefix(key: &RepositoryKey) -> String {
     format!("backup-{:.8}-", key.id().to_string())
 }
 

@@ -2,6 +2,7 @@
 
 mod marks;
 mod repair;
+mod report;
 mod site;
 mod standby;
 mod status;
@@ -102,8 +103,13 @@ impl CopyWorker {
         Status::of(self.replicator())
     }
 
-    /// Sends or follows rounds until `stop` is set. `prepare` runs before each step, and `report` gets its result.
-    pub fn run(&self, stop: &AtomicBool, prepare: impl Fn() -> Result<()>, mut report: impl FnMut(Result<()>)) {
+    /// Sends or follows rounds until `stop` is set. `prepare` runs before each step, and `report` gets its result and the copy's state.
+    pub fn run(
+        &self,
+        stop: &AtomicBool,
+        prepare: impl Fn() -> Result<()>,
+        mut report: impl FnMut(Result<()>, Result<Status>),
+    ) {
         let pause = |time: Duration| {
             let end: Instant = Instant::now() + time;
             while !stop.load(Ordering::Relaxed)
@@ -128,12 +134,17 @@ impl CopyWorker {
             scope.spawn(|| repeat(COLLECTION_PAUSE, &|| self.collect()));
             let (mut sent, mut wait): (Option<(u64, Instant)>, Duration) = (None, Duration::ZERO);
             while pause(wait) {
-                let (prepared, stepped): (Result<()>, Result<Duration>) = (prepare(), self.step(&mut sent));
+                let prepared: Result<()> = prepare();
+                if wait.is_zero() {
+                    // A first round can take hours, and needs a deadline too. The step meets the same errors.
+                    drop(self.report());
+                }
+                let stepped: Result<Duration> = self.step(&mut sent);
                 // At random, so that two workers do not interrupt each other for ever.
                 wait = stepped
                     .clone()
                     .unwrap_or_else(|_| POLL_PAUSE * (u32::from(random().map_or(0, |[byte]| byte)) + 32) / 256);
-                report(prepared.and(stepped.map(drop)));
+                report(prepared.and(stepped.map(drop)), self.report());
             }
         });
     }

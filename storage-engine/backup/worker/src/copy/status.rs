@@ -16,6 +16,9 @@ pub const STANDBY_METRIC: [&str; 2] = [
 /// The same for the interval.
 pub const INTERVAL_METRIC: [&str; 2] = ["cairn_copy_interval_seconds", "The time between two rounds"];
 
+/// How late a round may be.
+pub(super) const GRACE_S: u64 = 60;
+
 /// See the module.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
@@ -124,6 +127,6 @@ impl Status {
 
     /// Whether the standby has missed a round by more than a minute. The alert has the same rule.
     pub fn is_overdue(&self, now_unix_s: u64) -> bool {
-        now_unix_s.saturating_sub(self.standby_unix_s.unwrap_or(0)) > self.settings.interval_s + 60
+        now_unix_s.saturating_sub(self.standby_unix_s.unwrap_or(0)) > self.settings.interval_s + GRACE_S
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! A salvage may lose what was restored. So a checkpoint and a link are bound to the volume's generation, and the copy starts over in a new one.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, TryLockError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,6 +15,8 @@ use cairn_api::control as api;
 use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
 use cairn_backup_core::restore::{Checkpoint, Sink};
 use cairn_backup_core::{Error, Hold, Index, Repository, Result};
+use cairn_backup_store::now_unix_s;
+use cairn_client::reports::RESTORE_DUE;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -35,6 +37,9 @@ const REPLICAS_TIME_MAX: Duration = Duration::from_secs(15);
 /// After damage, copying rests for so long, and twice as long each time.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(3600);
+/// Each report is a command of the catalogue. Several may be missed before the restore counts as stalled.
+const REPORT_PAUSE_S: u64 = 30;
+const STALLED_AFTER_S: u64 = 120;
 
 static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
@@ -100,6 +105,7 @@ impl Cluster {
             manifest: repository.held(&hold)?,
             hold,
             is_over: AtomicBool::new(false),
+            reported_unix_s: AtomicU64::new(0),
             on_damage,
         };
         let filled: Result<()> = job.run(progress);
@@ -125,6 +131,7 @@ struct Job<'a> {
     manifest: Manifest,
     /// One of the two threads has ended.
     is_over: AtomicBool,
+    reported_unix_s: AtomicU64,
     on_damage: OnDamage,
 }
 
@@ -171,17 +178,14 @@ impl Job<'_> {
         }
     }
 
-    fn note(&self, label: String) -> Result<()> {
-        let request = api::UpdateVolumeRequest {
-            name: self.volume.name.clone(),
-            labels: [(PROGRESS.to_owned(), label)].into(),
-            ..Default::default()
-        };
-        self.cluster
-            .call(&format!("cannot label volume '{}'", request.name), async |client| {
-                client.update_volume(request.clone()).await
-            })
-            .map(drop)
+    /// Postpones the time at which the diagnosis calls this restore stalled.
+    fn report_progress(&self) {
+        let now_s: u64 = now_unix_s();
+        if now_s.abs_diff(self.reported_unix_s.load(Ordering::Relaxed)) >= REPORT_PAUSE_S {
+            let due: String = (now_s + STALLED_AFTER_S).to_string();
+            self.cluster.report(&self.volume.name, RESTORE_DUE, &due);
+            self.reported_unix_s.store(now_unix_s(), Ordering::Relaxed);
+        }
     }
 
     /// Also returns after a salvage, which may have undone the last step.
@@ -192,7 +196,9 @@ impl Job<'_> {
                 "no engine has reported that volume '{}' is fully restored",
                 self.volume.name
             ))),
-            None => self.note(String::new()),
+            None => self
+                .cluster
+                .label(&self.volume.name, [(PROGRESS, ""), (RESTORE_DUE, "")]),
         })
     }
 
@@ -265,6 +271,10 @@ impl Job<'_> {
             self.go_on()?;
             let turn = (Instant::now() >= due).then(|| COPYING.try_lock());
             if matches!(turn, None | Some(Err(TryLockError::WouldBlock))) {
+                // Waiting behind another volume is no stall, but resting after damage is.
+                if turn.is_some() {
+                    self.report_progress();
+                }
                 thread::sleep(PAUSE);
                 continue;
             }
@@ -317,6 +327,7 @@ impl Writer<'_> {
         (self.progress)(self.done_bytes);
         self.done_bytes += std::mem::take(&mut self.batch_bytes) as u64;
         self.link.supply(std::mem::take(&mut self.batch));
+        self.job.report_progress();
         Ok(())
     }
 
@@ -351,10 +362,9 @@ impl Sink for Writer<'_> {
                 .block()
                 .min((hold.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
         )?;
-        match self
-            .job
-            .note(serde_json::json!(Noted(hold.id, volume.volume_id, checkpoint, self.generation)).to_string())
-        {
+        let noted: String =
+            serde_json::json!(Noted(hold.id, volume.volume_id, checkpoint, self.generation)).to_string();
+        match self.job.cluster.label(&volume.name, [(PROGRESS, noted)]) {
             // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
             Err(Error::Invalid(_)) => Ok(()),
             noted => noted,

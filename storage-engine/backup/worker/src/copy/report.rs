@@ -1,0 +1,114 @@
+//! Tells the cluster a copy's state, and by when to expect the next round.
+
+use cairn_api::control::Volume;
+use cairn_backup_core::Result;
+use cairn_backup_store::now_unix_s;
+use cairn_client::reports::{COPY_REPORT, CopyReport, CopyRole};
+
+use super::CopyWorker;
+use super::status::{GRACE_S, Status};
+
+/// Clients are stopped during a failover, so a long interval must not delay its deadline.
+const FAILOVER_S_MAX: u64 = 300;
+
+impl CopyWorker {
+    /// Returns the copy's state, and records it on its volumes if it has changed.
+    pub fn report(&self) -> Result<Status> {
+        let status: Status = self.status()?;
+        let names = status
+            .settings
+            .volumes
+            .iter()
+            .filter(|name| !status.missing.contains(name));
+        let mut members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
+        if let Some(report) = next(&status, CopyReport::newest(&members), now_unix_s()) {
+            members.retain(|volume| CopyReport::of(volume) != Some(report));
+            if !members.is_empty() && self.cluster.takes_reports() {
+                for volume in members {
+                    self.cluster.write_report(&volume.name, COPY_REPORT, &report.to_label());
+                }
+            }
+        }
+        Ok(status)
+    }
+}
+
+fn next(status: &Status, last: Option<CopyReport>, now_s: u64) -> Option<CopyReport> {
+    let role: CopyRole = CopyRole::named(&status.role)?;
+    let since_unix_s: u64 = last
+        .filter(|last| last.role == role)
+        .map_or(now_s, |last| last.since_unix_s);
+    let after = |round_unix_s: u64| round_unix_s + status.settings.interval_s + GRACE_S;
+    let due_unix_s: u64 = match status.standby_unix_s {
+        None => since_unix_s + GRACE_S,
+        Some(at) if role.is_transitional() => after(at).min(since_unix_s + FAILOVER_S_MAX),
+        // A worker that sends one round and exits does not see the standby apply it. Its next run judges that.
+        Some(at) if role == CopyRole::Primary && !status.is_overdue(now_s) => after(status.sent_unix_s.unwrap_or(at)),
+        Some(at) => after(at),
+    };
+    let at = |changed_unix_s: u64| CopyReport {
+        role,
+        since_unix_s,
+        changed_unix_s,
+        due_unix_s,
+        standby_unix_s: status.standby_unix_s,
+        volumes: status.settings.volumes.len() as u64,
+    };
+    last.filter(|last| *last == at(last.changed_unix_s))
+        .or_else(|| Some(at(now_s)))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_backup_core::copy::{Phase, Settings};
+
+    use super::*;
+
+    /// An hourly copy whose last round was sent at 10,000.
+    fn status(role: &str, standby_unix_s: Option<u64>) -> Status {
+        Status {
+            name: "shop".to_owned(),
+            role: role.to_owned(),
+            primary: String::new(),
+            phase: Phase::Primary,
+            settings: Settings {
+                volumes: [].into(),
+                interval_s: 3600,
+                fence_after_s: 0,
+            },
+            sent_unix_s: Some(10_000),
+            changed_bytes: 0,
+            stored_bytes: 0,
+            lost_bytes: [].into(),
+            standby_unix_s,
+            diverged: Vec::new(),
+            fenced: Vec::new(),
+            missing: Vec::new(),
+            round: None,
+        }
+    }
+
+    #[test]
+    fn every_role_has_a_deadline_that_only_progress_postpones() {
+        for (role, standby, due) in [
+            ("Primary", None, 10_060),
+            ("Primary", Some(6400), 13_660),
+            ("Primary", Some(2800), 6460),
+            ("Standby", Some(6400), 10_060),
+            ("Demoting", Some(9000), 10_300),
+            ("Demoted", Some(9000), 10_300),
+            ("Promoting", Some(6400), 10_060),
+        ] {
+            let first: CopyReport = next(&status(role, standby), None, 10_000).unwrap();
+            assert_eq!(first.due_unix_s, due, "{role} {standby:?}");
+            assert_eq!(next(&status(role, standby), Some(first), 10_030), Some(first));
+        }
+    }
+
+    #[test]
+    fn a_new_role_has_its_own_time() {
+        let primary: Option<CopyReport> = next(&status("Primary", Some(10_000)), None, 10_000);
+        let demoting: CopyReport = next(&status("Demoting", Some(10_000)), primary, 11_000).unwrap();
+        assert_eq!((demoting.since_unix_s, demoting.due_unix_s), (11_000, 11_300));
+    }
+}

@@ -1,0 +1,105 @@
+//! The one diagnosis of a cluster, for the command line, the dashboard and the operator.
+//!
+//! [`diagnose`] does no I/O. Its problems are those of [the catalogue](crate::problems), and each appears as soon as its alert's
+//! condition holds, without the alert's delay. The tests have a case for each alert, or the reason why engines cannot know of it.
+
+mod found;
+mod nodes;
+mod observation;
+mod procedures;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use cairn_api::control::{Tenant, Volume};
+use cairn_api::quota::amount;
+pub use found::Problem;
+use found::{Found, argument};
+pub use nodes::full_in_s;
+pub use observation::{Observation, activity};
+
+use crate::reports::has_lost_lease;
+
+/// A cluster's problems, the most urgent first.
+pub fn diagnose(seen: &Observation) -> Vec<Problem> {
+    let mut found: Found = Found::default();
+    let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
+    let unavailable = with(|volume| volume.health == "unavailable");
+    found.add_volumes("VolumesUnavailable", ["is unavailable", "are unavailable"], unavailable);
+    losses(&mut found, seen);
+    if seen.cluster.meta_leader.is_empty() {
+        let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
+        found.add("NoMajority", sentence.to_owned(), &[]);
+    }
+    rebuilds(&mut found, seen);
+    nodes::present(&mut found, seen);
+    found.add_volumes("CopyFenced", ["is fenced", "are fenced"], with(has_lost_lease));
+    salvages(&mut found, seen);
+    nodes::lost(&mut found, &seen.cluster);
+    seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));
+    let degraded = with(|volume| volume.health == "degraded");
+    found.add_volumes("VolumesDegraded", ["is degraded", "are degraded"], degraded);
+    if let Some(first) = seen.health.waiting.first() {
+        let sentence: String = format!("Replicas cannot be placed as required: {}", first.text);
+        found.add("VolumesWaiting", sentence, &[]);
+    }
+    procedures::all(&mut found, seen);
+    for tenant in &seen.tenants {
+        let high: Vec<String> = nearly_used(tenant, tenant.quota.iter().flat_map(|quota| &quota.limits));
+        if !high.is_empty() {
+            let sentence: String = format!("Tenant {} is at or near its quota for {}", tenant.name, high.join(", "));
+            found.add("QuotaNearlyUsed", sentence, &[]);
+        }
+    }
+    found.0.sort_by_key(|problem| problem.severity);
+    found.0
+}
+
+/// Describes each of these limits of which a tenant uses at least 80%. An unused limit of zero is a prohibition, and no problem.
+pub fn nearly_used<'a>(tenant: &Tenant, limits: impl IntoIterator<Item = (&'a String, &'a u64)>) -> Vec<String> {
+    let describe = |(resource, &limit): (&String, &u64)| {
+        let used: u64 = *tenant.used.get(resource)?;
+        (used >= (limit - limit / 5).max(1))
+            .then(|| format!("{resource}: {} of {}", amount(resource, used), amount(resource, limit)))
+    };
+    BTreeMap::from_iter(limits).into_iter().filter_map(describe).collect()
+}
+
+fn losses(found: &mut Found, seen: &Observation) {
+    let volumes = seen.cluster.volumes.iter().filter(|volume| volume.lost.is_some());
+    found.add_volumes("BlocksLost", ["has lost blocks", "have lost blocks"], volumes);
+    for name in &seen.cluster.deleted_with_losses {
+        let sentence: String = format!("What is kept of the deleted volume {name} has lost blocks");
+        found.add("BlocksLost", sentence, &[]);
+        // It cannot be shown.
+        if let Some(problem) = found.0.last_mut() {
+            problem.command = "cairn runbook BlocksLost".to_owned();
+        }
+    }
+}
+
+fn rebuilds(found: &mut Found, seen: &Observation) {
+    if !seen.health.outage.is_empty() {
+        found.add("Outage", format!("Rebuilds are postponed: {}", seen.health.outage), &[]);
+    }
+    if seen.health.rebuilds.is_some_and(|rebuilds| rebuilds.paused) {
+        let sentence: &str = "Rebuilds are paused: lost replicas are not replaced, and no replica moves";
+        found.add("RebuildsPaused", sentence.to_owned(), &[]);
+    }
+}
+
+fn salvages(found: &mut Found, seen: &Observation) {
+    for name in &seen.health.salvaging {
+        let volume: Option<&Volume> = seen.cluster.volumes.iter().find(|volume| volume.name == *name);
+        let word: &str = volume.map_or(name, argument);
+        let sentence: String = format!("The salvage of volume {word} is not complete");
+        found.add("SalvageUnfinished", sentence, &[("VOLUME", word)]);
+    }
+    if let Some(engine) = seen.engines.iter().find(|engine| !engine.rival.is_empty()) {
+        let (node, rival): (&str, &str) = (&engine.node, &engine.rival);
+        let sentence: String =
+            format!("Node {node} and the engine at {rival} are from two different salvages of the cluster");
+        found.add("RivalSalvages", sentence, &[]);
+    }
+}

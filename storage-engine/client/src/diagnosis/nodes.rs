@@ -1,0 +1,181 @@
+//! Problems of nodes, their disks and their engines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::control::{
+    ClusterStatus, Disk, DiskActivity, DiskCondition, EngineActivity, NodeHealth, NodeSpec, NodeStatus,
+};
+use cairn_api::units::ByteSize;
+
+use super::found::Found;
+use super::observation::Observation;
+use crate::disks::{self, DiskStatus};
+use crate::words::{span, without_errno};
+
+const DAY_S: u64 = 86_400;
+/// These three are those of the alerts.
+const ENDS_WITHIN_S: i64 = 7 * 86_400;
+const FULL_WITHIN_S: u64 = 5 * DAY_S;
+const FULL_FROM_PERCENT: u64 = 60;
+/// An engine of an earlier release tells only when it has last met a lost block.
+const LOST_WITHIN_S: u64 = 3600;
+
+pub(super) fn present(found: &mut Found, seen: &Observation) {
+    let measured = seen.engines.iter().flat_map(|engine| &engine.disks);
+    let activity: BTreeMap<&String, &DiskActivity> = measured.map(|disk| (&disk.disk_id, disk)).collect();
+    let replaced = seen.cluster.replacements.iter().filter(|own| own.done);
+    let replaced: BTreeSet<&String> = replaced.map(|own| &own.old_disk_id).collect();
+    let nodes = seen.cluster.nodes.iter().filter(|node| !node.gone);
+    let mut nodes: Vec<(&NodeSpec, &NodeStatus)> = nodes.filter_map(|node| Some((node.spec.as_ref()?, node))).collect();
+    nodes.sort_by_key(|(spec, _)| &spec.name);
+    for (NodeSpec { name, node_id, .. }, node) in nodes {
+        let health: Option<&NodeHealth> = seen.health.nodes.iter().find(|health| health.node_id == *node_id);
+        if !node.reachable {
+            let mut sentence: String = format!("Node {name} does not answer");
+            let silent_s: u64 = health.map_or(0, |health| health.silent_ms / 1000);
+            sentence.extend((silent_s > 0).then(|| format!(", for {}", span(silent_s))));
+            sentence.extend((!node.problem.is_empty()).then(|| format!(": {}", without_errno(&node.problem))));
+            found.add("EngineSilent", sentence, &[]);
+        } else if health.is_some_and(|health| health.isolated_ms > 0) {
+            let sentence: String = format!("Node {name} answers, but is unreachable on the replication network");
+            found.add("EngineSilent", sentence, &[]);
+        }
+        for (one, status) in disks::of_node(node) {
+            if !replaced.contains(&one.disk_id) {
+                disk(found, name, &one, status, activity.get(&one.disk_id).copied());
+            }
+        }
+    }
+}
+
+/// Nodes that were declared lost, and that nobody has removed or replaced since.
+pub(super) fn lost(found: &mut Found, cluster: &ClusterStatus) {
+    let present = cluster.nodes.iter().filter(|node| node.reachable || !node.gone);
+    let present: BTreeSet<&String> = present.flat_map(|node| &node.spec).map(|spec| &spec.name).collect();
+    let lost = cluster.former_nodes.iter().filter(|former| former.fate == "lost");
+    for name in BTreeSet::from_iter(lost.map(|former| &former.name)).difference(&present) {
+        let sentence: String = format!("Node {name} stopped answering, and was declared lost");
+        found.add("NodeLost", sentence, &[("NODE", name)]);
+    }
+}
+
+/// Seconds until so much is used up at this pace.
+pub fn full_in_s(free_bytes: u64, growth_bytes_per_s: f64) -> Option<u64> {
+    #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
+    (growth_bytes_per_s > 0.0).then(|| (free_bytes as f64 / growth_bytes_per_s) as u64)
+}
+
+fn disk(found: &mut Found, node: &str, disk: &Disk, status: DiskStatus, activity: Option<&DiskActivity>) {
+    let mut add = |id: &str, what: &str| {
+        found.add(
+            id,
+            format!("Disk {} of node {node} {what}", disk.path),
+            &[("DISK", &disk.disk_id)],
+        );
+    };
+    let percent: u64 = (disk.used_bytes * 100).checked_div(disk.capacity_bytes).unwrap_or(0);
+    let full_in: Option<u64> = activity.and_then(|it| full_in_s(disk.free_bytes, it.growth_bytes_per_s?));
+    let regions: String = disks::fullest_regions(disk).unwrap_or_default();
+    match status {
+        status if !regions.is_empty() && status.shortage().is_some() => add(
+            "DiskNearlyFull",
+            &format!(
+                "is {} {regions}; a volume's data must fit in one region",
+                status.shortage().unwrap_or_default()
+            ),
+        ),
+        DiskStatus::Missing => add("DiskFailed", "is missing"),
+        DiskStatus::Reported(DiskCondition::Failed) => add("DiskFailed", &format!("has {}", disk.state)),
+        DiskStatus::Reported(DiskCondition::Unresponsive) => add("DiskFailed", &format!("is {}", disk.state)),
+        DiskStatus::Reported(DiskCondition::Full) => {
+            add("DiskNearlyFull", "is full, and refuses writes that need free space");
+        }
+        DiskStatus::Reported(DiskCondition::NearlyFull) => add("DiskNearlyFull", &format!("is {percent} % full")),
+        _ => {
+            if let Some(seconds) = full_in.filter(|seconds| *seconds < FULL_WITHIN_S && percent > FULL_FROM_PERCENT) {
+                add("DiskFullSoon", &format!("will be full in about {}", span(seconds)));
+            }
+        }
+    }
+    if let Some(health) = disk.health.as_ref().filter(|health| !health.symptoms.is_empty()) {
+        let reasons = health.symptoms.iter().map(|own| disks::describe_symptom(*own).1);
+        add(
+            "DiskFailing",
+            &format!("is failing: {}", Vec::from_iter(reasons).join(", and ")),
+        );
+    }
+    if let Some(activity) = activity {
+        measurements(add, activity);
+    }
+}
+
+fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
+    if activity.replicas_without_room > 0 {
+        add(
+            "NoRoomForReplica",
+            &format!(
+                "has no space for {} of its replicas to keep up",
+                activity.replicas_without_room
+            ),
+        );
+    }
+    if activity.map_shortfall_bytes > 0 {
+        let shortfall: ByteSize = ByteSize(activity.map_shortfall_bytes);
+        add(
+            "MapMemoryLow",
+            &format!("needs {shortfall} more memory for its block maps"),
+        );
+    }
+    if let Some(ago) = activity
+        .lost_s_ago
+        .filter(|ago| *ago < LOST_WITHIN_S && !activity.lists_lost_blocks)
+    {
+        add(
+            "BlocksLost",
+            &format!("has lost a block that no other replica had, {} ago", span(ago)),
+        );
+    }
+    if let Some(ago) = activity.damaged_s_ago.filter(|ago| *ago < DAY_S) {
+        add(
+            "BlocksDamaged",
+            &format!("has returned a corrupt block, {} ago", span(ago)),
+        );
+    }
+}
+
+pub(super) fn engine(found: &mut Found, engine: &EngineActivity) {
+    let node: &str = &engine.node;
+    for (id, what, in_s) in [
+        ("CertificateEnds", "certificate", engine.certificate_ends_in_s),
+        ("KeyTokenEnds", "Vault token", engine.key_token_ends_in_s),
+    ] {
+        if let Some(in_s) = in_s.filter(|in_s| *in_s < ENDS_WITHIN_S) {
+            let when: String = u64::try_from(in_s).map_or_else(
+                |_| "has expired".to_owned(),
+                |in_s| format!("expires in {}", span(in_s)),
+            );
+            found.add(id, format!("The {what} of node {node} {when}"), &[("NODE", node)]);
+        }
+    }
+    for (id, holds, what) in [
+        (
+            "KeysOutOfReach",
+            engine.key_requests_fail,
+            "could not use a master key in the last five minutes",
+        ),
+        (
+            "WritesSlow",
+            engine.writes_slow,
+            "leads volumes whose writes take more than half a second",
+        ),
+        (
+            "CatalogueUnwritten",
+            engine.catalogue_unwritten,
+            "cannot write the catalogue to its data directory",
+        ),
+    ] {
+        if holds {
+            found.add(id, format!("Node {node} {what}"), &[]);
+        }
+    }
+}

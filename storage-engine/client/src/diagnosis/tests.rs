@@ -1,0 +1,266 @@
+//! One fault at a time in a healthy cluster, and the tie between alerts and problems.
+
+use std::collections::BTreeSet;
+
+use cairn_api::client::STANDBY;
+use cairn_api::control::{self as api, DiskActivity, EngineActivity};
+use cairn_api::features::{Feature, RULES};
+use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEFT};
+
+use super::{Observation, Problem, diagnose};
+use crate::problems;
+use crate::reports::{COPY_REPORT, CopyRole, RESTORE_DUE, Replication};
+
+const DAY_S: u64 = 86_400;
+
+/// Alerts on hours of history, which only Prometheus has.
+const OF_HISTORY: [&str; 2] = ["AvailabilityBudgetBurn", "LatencyBudgetBurn"];
+/// Alerts on Kubernetes' pods, nodes and schedules, of which engines know nothing.
+const OF_KUBERNETES: [&str; 11] = [
+    "BackupOverdue",
+    "BackupTargetNotReady",
+    "BackupUnverified",
+    "BackupWorkerDown",
+    "CsiAttachFailing",
+    "CsiCreationSlow",
+    "CsiDriverDown",
+    "GuardNotRunning",
+    "NodesExpire",
+    "SnapshotsOverdue",
+    "VolumesAtRisk",
+];
+
+type Change = fn(&mut Observation);
+
+#[rustfmt::skip]
+const FAULTS: &[(&str, Change)] = &[
+    ("VolumesUnavailable", |it| volume(it).health = "unavailable".to_owned()),
+    ("VolumesDegraded", |it| volume(it).health = "degraded".to_owned()),
+    ("NoMajority", |it| it.cluster.meta_leader.clear()),
+    ("BlocksLost", |it| volume(it).lost = Some(api::LostBlocks::default())),
+    ("BlocksLost", |it| measured(it).lost_s_ago = Some(1)),
+    ("DiskFailed", |it| disk(it).state = "failed: gone".to_owned()),
+    ("DiskFailed", |it| info(it).disks.clear()),
+    ("DiskFailing", |it| disk(it).health.get_or_insert_default().symptoms.push(1)),
+    ("DiskNearlyFull", |it| disk(it).state = "ok, nearly full".to_owned()),
+    ("DiskFullSoon", |it| measured(it).growth_bytes_per_s = Some(1.0)),
+    ("NoRoomForReplica", |it| measured(it).replicas_without_room = 1),
+    ("BlocksDamaged", |it| measured(it).damaged_s_ago = Some(1)),
+    ("MapMemoryLow", |it| measured(it).map_shortfall_bytes = 1),
+    ("KeysOutOfReach", |it| it.engines[0].key_requests_fail = true),
+    ("CertificateEnds", |it| it.engines[0].certificate_ends_in_s = Some(-1)),
+    ("KeyTokenEnds", |it| it.engines[0].key_token_ends_in_s = Some(1)),
+    ("WritesSlow", |it| it.engines[0].writes_slow = true),
+    ("CatalogueUnwritten", |it| it.engines[0].catalogue_unwritten = true),
+    ("EngineSilent", |it| it.cluster.nodes[0].reachable = false),
+    ("RebuildsPaused", |it| it.health.rebuilds.get_or_insert_default().paused = true),
+    ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
+    ("QuotaNearlyUsed", |it| quota(it, 8, 10)),
+    ("QuotaNearlyUsed", |it| quota(it, 1, 0)),
+    ("BackupFailed", |it| label(it, "cairn.storage/failed-backup-1", "snapshot")),
+    ("CopyOverdue", |it| copy(it, "Primary 1 1 999 0 1")),
+    ("CopyOverdue", |it| copy(it, "Standby 1 1 999 900 1 later words")),
+    ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
+    ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("FailoverUnfinished", |it| copy(it, "Demoting 1 1 999 900 1")),
+    ("FailoverUnfinished", |it| copy(it, "Demoted 1 1 999 900 1")),
+    ("FailoverUnfinished", |it| copy(it, "Promoting 1 1 999 900 1")),
+    ("RestoreStalled", restore),
+    ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
+    ("RevertStalled", obstruct_revert),
+];
+
+#[rustfmt::skip]
+const HARMLESS: &[Change] = &[
+    |it| disk(it).state = "ok, filling up".to_owned(),
+    |it| measured(it).growth_bytes_per_s = Some(0.5),
+    |it| measured(it).damaged_s_ago = Some(DAY_S),
+    |it| measured(it).lost_s_ago = Some(DAY_S),
+    |it| { measured(it).lost_s_ago = Some(1); measured(it).lists_lost_blocks = true; },
+    |it| it.engines[0].certificate_ends_in_s = Some(7 * 86_400),
+    |it| quota(it, 7, 9),
+    |it| quota(it, 0, 0),
+    |it| copy(it, "Demoted 1 1 1000 900 1"),
+    |it| copy(it, "Standby 1 1 1000 900 2"),
+    |it| copy(it, "Primary soon"),
+    |it| { copy(it, "Primary 1 1 999 0 1"); label(it, COPY_LEFT, "shop@1"); },
+    |it| { copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1"); },
+    |it| { restore(it); label(it, RESTORE_DUE, "1000"); },
+    |it| { restore(it); volume(it).asleep = true; },
+    |it| { restore(it); info(it).rules = Feature::Spec.since() - 1; },
+];
+
+/// The cluster at the Unix time 1000.
+fn healthy() -> Observation {
+    let disks: Vec<api::Disk> = vec![api::Disk {
+        disk_id: "d1".to_owned(),
+        state: "ok".to_owned(),
+        size_bytes: 1_100_000,
+        capacity_bytes: 1_000_000,
+        used_bytes: 700_000,
+        free_bytes: 300_000,
+        ..Default::default()
+    }];
+    let node: api::NodeStatus = api::NodeStatus {
+        reachable: true,
+        spec: Some(api::NodeSpec {
+            disks: disks.clone(),
+            ..Default::default()
+        }),
+        info: Some(api::NodeInfo {
+            disks,
+            rules: RULES,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    Observation {
+        cluster: api::ClusterStatus {
+            meta_leader: "a".to_owned(),
+            nodes: vec![node],
+            volumes: vec![api::Volume {
+                name: "v".to_owned(),
+                leader: "a".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        },
+        engines: vec![EngineActivity {
+            node: "a".to_owned(),
+            disks: vec![DiskActivity {
+                disk_id: "d1".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        unix_s: 1000,
+        ..Default::default()
+    }
+}
+
+fn volume(seen: &mut Observation) -> &mut api::Volume {
+    &mut seen.cluster.volumes[0]
+}
+
+fn info(seen: &mut Observation) -> &mut api::NodeInfo {
+    seen.cluster.nodes[0].info.as_mut().unwrap()
+}
+
+fn disk(seen: &mut Observation) -> &mut api::Disk {
+    &mut info(seen).disks[0]
+}
+
+fn measured(seen: &mut Observation) -> &mut DiskActivity {
+    &mut seen.engines[0].disks[0]
+}
+
+fn label(seen: &mut Observation, key: &str, value: &str) {
+    volume(seen).labels.insert(key.to_owned(), value.to_owned());
+}
+
+fn copy(seen: &mut Observation, report: &str) {
+    label(seen, COPY, "shop@1");
+    label(seen, COPY_REPORT, report);
+}
+
+fn restore(seen: &mut Observation) {
+    volume(seen).origin.get_or_insert_default().backup = "hold".to_owned();
+}
+
+fn obstruct_revert(seen: &mut Observation) {
+    volume(seen).replicas.push(api::Replica {
+        status: Some(api::ReplicaStatus {
+            role: "leader".to_owned(),
+            revert_obstacle: "a disk is full".to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+}
+
+fn quota(seen: &mut Observation, used: u64, limit: u64) {
+    seen.tenants.push(api::Tenant {
+        name: "shop".to_owned(),
+        quota: Some(api::Quota {
+            limits: [("volumes".to_owned(), limit)].into(),
+            ..Default::default()
+        }),
+        used: [("volumes".to_owned(), used)].into(),
+    });
+}
+
+fn after(change: Change) -> Vec<Problem> {
+    let mut seen: Observation = healthy();
+    change(&mut seen);
+    diagnose(&seen)
+}
+
+#[test]
+fn each_fault_is_exactly_its_problem() {
+    for (id, fault) in FAULTS {
+        assert_eq!(Vec::from_iter(after(*fault).iter().map(|problem| problem.id)), [*id]);
+    }
+    for (number, change) in HARMLESS.iter().enumerate() {
+        assert_eq!(after(*change), [], "{number}");
+    }
+}
+
+#[test]
+fn each_alert_is_diagnosed_unless_engines_cannot_know_of_it() {
+    let alerts = problems::all().iter().filter(|one| one.alert.is_some());
+    let mut open: BTreeSet<&str> = alerts.map(|one| one.id.as_str()).collect();
+    open.retain(|alert| FAULTS.iter().all(|(id, _)| id != alert));
+    assert_eq!(open, OF_HISTORY.into_iter().chain(OF_KUBERNETES).collect());
+}
+
+#[test]
+fn commands_name_what_has_the_problem() {
+    for (id, words) in [
+        ("SalvageUnfinished", "cairn volume salvage v"),
+        ("BlocksLost", "cairn volume show v"),
+        ("BlocksDamaged", "cairn disk scrub d1 --wait"),
+        ("CertificateEnds", " engine/a "),
+        ("FailoverUnfinished", "cairn copy promote TARGET/shop"),
+        ("RevertStalled", "cairn volume revert v --cancel"),
+    ] {
+        let found: Vec<Problem> = after(FAULTS.iter().find(|fault| fault.0 == id).unwrap().1);
+        assert!(found[0].command.contains(words), "{found:?}");
+    }
+}
+
+#[test]
+fn the_critical_comes_first() {
+    let found: Vec<Problem> = after(|it| {
+        it.engines[0].writes_slow = true;
+        restore(it);
+    });
+    assert_eq!([found[0].id, found[1].id], ["RestoreStalled", "WritesSlow"]);
+}
+
+#[test]
+fn a_full_region_is_named_with_its_volume_and_not_by_the_percentage_of_the_disk() {
+    let found: Vec<Problem> = after(|it| {
+        disk(it).state = "ok, nearly full".to_owned();
+        disk(it).regions = 4;
+        disk(it).crowded_volumes.push("v".to_owned());
+    });
+    assert!(
+        found[0]
+            .sentence
+            .contains("is nearly full in 1 of 4 regions, with volume v;"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn without_a_report_the_fence_tells_the_role() {
+    let mut seen: Observation = healthy();
+    let role = |seen: &Observation| Replication::of(&seen.cluster.volumes[0]).map(|own| own.role);
+    assert_eq!(role(&seen), None);
+    label(&mut seen, COPY, "shop@1");
+    assert_eq!(role(&seen), Some(CopyRole::Primary));
+    volume(&mut seen).attached_to = STANDBY.to_owned();
+    assert_eq!(role(&seen), Some(CopyRole::Standby));
+    label(&mut seen, COPY_LEASE, "30,1");
+    assert_eq!(role(&seen), Some(CopyRole::Primary));
+}

@@ -1,0 +1,43 @@
+//! How volumes, times and foreign text are written for people.
+
+use cairn_api::control::Volume;
+use cairn_api::labels::CLAIM;
+
+/// Seconds in the largest unit of which they are at least two.
+pub fn span(seconds: u64) -> String {
+    let units: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
+    let (length, unit) = units
+        .into_iter()
+        .find(|(length, _)| seconds >= 2 * length)
+        .unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / length)
+}
+
+/// Somebody else's text, without what a terminal would take for a command.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
+}
+
+/// NAMESPACE/NAME of the PVC that has a volume, or had it last.
+pub fn claim_of(volume: &Volume) -> Option<String> {
+    volume.labels.get(CLAIM).map(|claim| printable(claim))
+}
+
+/// What to write for a volume in a command: its PVC, if that leads to it and needs no quotes.
+pub fn argument<'a>(name: &'a str, claim: Option<&'a str>, is_orphaned: bool) -> &'a str {
+    let is_plain = |claim: &&str| {
+        let is_part = |part: &str| {
+            part.starts_with(char::is_alphanumeric)
+                && part
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        };
+        claim.split('/').map(is_part).eq([true; 2])
+    };
+    claim.filter(|_| !is_orphaned).filter(is_plain).unwrap_or(name)
+}
+
+/// Why a node does not answer, without the number of the error.
+pub fn without_errno(text: &str) -> &str {
+    text.split(" (os error").next().unwrap_or(text)
+}
