@@ -15,6 +15,7 @@ use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, Volum
 use cairn_backup_core::format::{Id, Lost};
 use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
+use cairn_client::reports::COPY_REPORT;
 use tonic::{Code, Status};
 
 use super::marks::{self, Labels};
@@ -241,6 +242,7 @@ impl Site for ClusterSite {
                 (COPY, ""),
                 (COPY_LEASE, ""),
                 (COPY_LEASE_OVER, ""),
+                (COPY_REPORT, ""),
             ],
         )
     }
