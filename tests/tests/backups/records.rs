@@ -25,7 +25,7 @@ fn labels(cluster: &Cluster, prefix: &str) -> Result<Vec<String>> {
 }
 
 /// Runs a backup while its target can store no pack.
-fn fail(cluster: &Cluster, target: &str, words: &str) -> Result<()> {
+pub(crate) fn fail(cluster: &Cluster, target: &str, words: &str) -> Result<()> {
     let [packs, away]: [PathBuf; 2] = [&format!("{target}/packs"), "away"].map(|name| cluster.dir().join(name));
     fs::rename(&packs, &away)?;
     File::create(&packs)?;

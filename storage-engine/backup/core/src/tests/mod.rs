@@ -10,6 +10,7 @@ mod lost_blocks;
 mod lost_rounds;
 mod releases;
 mod salvages;
+mod samples;
 mod scene;
 mod simulation;
 mod sites;

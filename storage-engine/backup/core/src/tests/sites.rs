@@ -67,7 +67,8 @@ impl Disk {
 pub(super) struct Clusters {
     pub(super) disks: BTreeMap<(&'static str, String), Disk>,
     cuts: BTreeMap<(u64, String), Content>,
-    counter: u64,
+    /// Also the Unix time of snapshots.
+    pub(super) counter: u64,
     now_s: u64,
     pub(super) copied_blocks: usize,
 }

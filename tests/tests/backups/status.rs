@@ -1,0 +1,115 @@
+//! What `cairn status` knows of backups, copies, restores and quotas, without access to a target.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{Cluster, wait};
+use serde_json::Value;
+
+use crate::label;
+use crate::records::fail;
+use crate::sites::{PATIENCE, Worker, with_sites};
+use crate::user::{MIB, add_vault, alone, backup, json, noisy, typed};
+
+const REPORT: &str = "cairn.storage/copy-report";
+
+/// Waits until these are the problems, apart from what a slow machine causes.
+fn shows(cluster: &Cluster, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("the problems are {expected:?}"), PATIENCE, || {
+        let status: Value = cluster.run(&["status", "-o", "json"])?.json()?;
+        let all = status["problems"].as_array().context("no problems")?.iter();
+        let ids = all.filter_map(|problem| problem["id"].as_str());
+        ensure!(
+            Vec::from_iter(ids.filter(|id| *id != "WritesSlow")) == expected,
+            "{status}"
+        );
+        Ok(())
+    })
+}
+
+/// Moves the times in the copy's reports back, as if no worker had run for so long.
+fn age(cluster: &Cluster, seconds: u64) -> Result<()> {
+    ["data", "wal"].iter().try_for_each(|name| {
+        let volume: Value = cluster.volume(name)?;
+        let words = volume["labels"][REPORT].as_str().context("no report")?.split(' ');
+        let earlier = |word: &str| Some(word.parse::<u64>().ok()?.checked_sub(seconds)?.to_string());
+        let words: Vec<String> = words
+            .map(|word| earlier(word).unwrap_or_else(|| word.to_owned()))
+            .collect();
+        label::set(cluster, name, REPORT, &words.join(" "))
+    })
+}
+
+#[test]
+fn a_failed_backup_a_full_quota_and_an_unserved_restore_last_until_their_remedy() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        fail(cluster, "vault", "data")?;
+        shows(cluster, &["BackupFailed"])?;
+        json(cluster, "create data --to vault --name good")?;
+        shows(cluster, &[])?;
+
+        json(cluster, "target add usb dir usb --recovery-key-file key")?;
+        for remedy in ["create data --to usb", "target remove usb"] {
+            fs::rename(cluster.dir().join("usb"), cluster.dir().join("away"))?;
+            ensure!(backup(cluster, "create data --to usb").run()?.code != Some(0));
+            fs::rename(cluster.dir().join("away"), cluster.dir().join("usb"))?;
+            json(cluster, "create data --to vault")?;
+            shows(cluster, &["BackupFailed"])?;
+            json(cluster, remedy)?;
+            shows(cluster, &[])?;
+        }
+
+        json(cluster, "restore vault/data@good restored --no-wait")?;
+        typed(cluster, "volume set data --tenant shop")?;
+        typed(cluster, "tenant set shop --volumes 1")?;
+        shows(cluster, &["RestoreStalled", "QuotaNearlyUsed"])?;
+        let restored: Value = typed(cluster, "volume wake restored")?;
+        ensure!(restored["labels"] == serde_json::json!({}), "{restored}");
+        let changes: String = typed(cluster, "audit restored --all")?.to_string();
+        ensure!(
+            changes.matches("restore-due").count() >= 2,
+            "no progress was reported: {changes}"
+        );
+        typed(cluster, "tenant set shop --volumes 2")?;
+        shows(cluster, &[])
+    })
+}
+
+#[test]
+fn a_copy_without_a_worker_a_promotion_or_a_volume_is_a_problem() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.ok("set s3/shop --interval 1h")?;
+        [&east, &west, &east]
+            .iter()
+            .try_for_each(|site| site.round().map(drop))?;
+        for (site, role) in [(&east, "Primary"), (&west, "Standby")] {
+            shows(site.cluster, &[])?;
+            let shown: String = site.cluster.run(&["volume", "show", "data"])?.stdout;
+            ensure!(shown.contains(&format!("{role} in copy shop")), "{shown}");
+            age(site.cluster, 3661)?;
+            shows(site.cluster, &["CopyOverdue"])?;
+            let _worker: Worker = Worker(site.copy("run s3/shop").start()?);
+            shows(site.cluster, &[])?;
+        }
+        east.ok("demote s3/shop")?;
+        age(east.cluster, 301)?;
+        shows(east.cluster, &["FailoverUnfinished"])?;
+        east.ok("promote s3/shop")?;
+        shows(east.cluster, &[])?;
+
+        typed(east.cluster, "volume delete wal --force --snapshots")?;
+        shows(east.cluster, &["CopyIncomplete"])?;
+        east.ok("set s3/shop data")?;
+        shows(east.cluster, &[])?;
+        east.ok("delete s3/shop")?;
+        let volume: Value = east.cluster.volume("data")?;
+        ensure!(
+            volume["replication"].is_null() && volume["labels"][REPORT].is_null(),
+            "{volume}"
+        );
+        Ok(())
+    })
+}
