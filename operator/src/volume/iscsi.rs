@@ -25,7 +25,7 @@ pub(super) async fn apply(
     };
     if !is_exported && status.is_some() {
         // Initiators would go on with what they have cached, although a salvage may have lost writes.
-        return Err("a salvage or a command ended the iSCSI export: log its initiators out, then set iscsi.enabled to false and back".to_owned());
+        return Err("a salvage, a copy or a command ended the iSCSI export: log its initiators out, then set iscsi.enabled to false and back".to_owned());
     }
     if let [node, ..] = volume.attached() {
         return Err(format!(

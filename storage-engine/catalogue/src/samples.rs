@@ -379,8 +379,10 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                     item.group,
                     Protection {
                         rewrite: snapshot.map(|next_snapshot| crate::Rewrite {
-                            from_unix_s: 1,
-                            until_unix_s: unix_s,
+                            gaps: vec![crate::Gap {
+                                from_unix_s: 1,
+                                until_unix_s: unix_s,
+                            }],
                             next_snapshot,
                         }),
                         bin_s: snapshot,

@@ -11,10 +11,11 @@
 
 include!("codec/generated/cairn.meta.v1.rs");
 
-// The generator does not derive this for messages with maps.
+// The generator does not derive this for messages with maps or lists of messages.
 impl Eq for BackupReport {}
 impl Eq for Backups {}
 impl Eq for Meters {}
 impl Eq for Month {}
 impl Eq for Quota {}
+impl Eq for Rewrite {}
 impl Eq for Sample {}

@@ -103,11 +103,14 @@ fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
         west.load(10)?.stop();
+        typed(west.cluster, "snapshot create data --name here")?;
         let during: String = quiet_moment()?;
         west.ok("demote s3/shop --force")?;
         east.ok("promote s3/shop")?;
         let plan = |time: &str| cairn(east.cluster, &format!("volume revert data --to {time} --dry-run"));
         refused(plan(&during), 3, &["a standby takes none"])?;
+        east.round().and_then(|_| west.round())?;
+        typed(west.cluster, &format!("volume revert data --to {during} --keep"))?;
         plan(&before).ok()?;
         plan(&quiet_moment()?).ok().map(drop)
     })
@@ -126,6 +129,8 @@ fn no_overcommit_limit_stops_a_failover() -> Result<()> {
         let resize: &str = "volume resize data --size 700MiB";
         ensure!(cairn(west.cluster, resize).run()?.text().contains("overcommit limit"));
         typed(east.cluster, resize)?;
+        east.cluster.create_volume("yours", MIB)?;
+        east.ok("set s3/shop data wal yours")?;
         east.ok("demote s3/shop")?;
         west.ok("promote s3/shop").map(drop)
     })

@@ -266,9 +266,6 @@ fn a_partition_on_one_side_of_a_mirror_is_not_opened() -> Result<()> {
             .args(["1", "2048", "262144"])
             .ok()?;
         let partition: String = format!("{}p1", member.device.display());
-        if !Path::new(&partition).exists() {
-            return cairn_skip::skip("partitions get no node in /dev");
-        }
         cluster.json(&["disk", "add", &format!("a:{partition}")])?;
         cluster.engines[0].terminate(PATIENCE)?;
         let mut whole: File = OpenOptions::new().write(true).open(&member.device)?;

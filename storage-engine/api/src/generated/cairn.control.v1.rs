@@ -661,6 +661,9 @@ pub struct CreateVolumeRequest {
     /// Earlier releases ignore this field; check `Volume.settings_applied`.
     #[prost(message, optional, tag = "92")]
     pub settings: ::core::option::Option<VolumeSettings>,
+    /// No overcommit limit refuses the standby of a copy.
+    #[prost(enumeration = "Actor", tag = "93")]
+    pub actor: i32,
 }
 /// Setting values, keyed by the names in the manual's volume settings reference. A label's key is "label:KEY".
 #[derive(serde::Serialize)]

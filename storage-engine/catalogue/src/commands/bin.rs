@@ -28,6 +28,7 @@ fn show(snapshot: &SnapshotRecord, name: &str) -> Change {
         hidden: false,
         binned: None,
         name: name.to_owned(),
+        is_kept: snapshot.is_kept && name == snapshot.name,
         ..snapshot.clone()
     })
 }

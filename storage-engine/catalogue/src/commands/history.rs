@@ -28,7 +28,7 @@ pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection
             bin_s: change.bin_s.or(old.bin_s),
             points: change.points.or(old.points),
             claim: change.claim.clone().or(old.claim),
-            rewrite: change.rewrite.or(old.rewrite),
+            rewrite: change.rewrite.clone().or(old.rewrite),
         };
         Ok(())
     })

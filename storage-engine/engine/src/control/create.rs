@@ -78,9 +78,10 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
             let policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
             let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
-            let is_new = |view: &Catalogue| view.volume_by_name(&volume.name).is_none();
+            let counts =
+                |view: &Catalogue| request.actor() != api::Actor::Cairn && view.volume_by_name(&volume.name).is_none();
             let _admitted =
-                overcommit::admit(engine, |view| is_new(view).then(|| (volume.pool.clone(), bytes))).await?;
+                overcommit::admit(engine, |view| counts(view).then(|| (volume.pool.clone(), bytes))).await?;
             let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
                 volume.command(key, policy.as_ref())
             })

@@ -9,7 +9,7 @@ use cairn_api::ids::SnapshotId;
 use cairn_api::labels::ROLLOUT;
 use cairn_api::reserved::Owner;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::{Catalogue, Command, Outcome, Rewrite, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotRecord, UndoCommand, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, CommandReply};
 use tonic::{Request, Response, Status};
 
@@ -69,14 +69,7 @@ pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> 
         ))),
         Some(time) => {
             let missing: String = match by_time(&all, time, now_unix_s()) {
-                Ok((_, last))
-                    if leader
-                        .volume
-                        .policy
-                        .protection
-                        .rewrite
-                        .is_some_and(|gap| crosses(gap, last.unix_s, time)) =>
-                {
+                Ok((_, last)) if crosses_gap(&leader.volume, last.unix_s, time) => {
                     let why: &str = "because a standby takes none";
                     format!(
                         "no recovery point covers '{name}', {why}. Look in the other cluster, or name '{}'",
@@ -95,8 +88,14 @@ pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> 
 }
 
 /// Whether a copy may have changed the volume between a moment and a later time.
-const fn crosses(gap: Rewrite, moment: u64, time: u64) -> bool {
-    moment < time && moment < gap.until_unix_s && gap.from_unix_s < time
+fn crosses_gap(volume: &VolumeRecord, moment: u64, time: u64) -> bool {
+    let mut gaps = volume
+        .policy
+        .protection
+        .rewrite
+        .iter()
+        .flat_map(|rewrite| &rewrite.gaps);
+    moment < time && gaps.any(|gap| moment < gap.until_unix_s && gap.from_unix_s < time)
 }
 
 /// Points give way oldest first. So behind one that is still there, a gap in the last day means that no client has written.

@@ -9,13 +9,16 @@ use std::sync::Arc;
 use cairn_api::features::Feature;
 use cairn_api::history::POINTS_S;
 use cairn_api::state::Access;
-use cairn_catalogue::{Catalogue, Command, Protection, Rewrite, SharingChange, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, Gap, Protection, Rewrite, SharingChange, UndoCommand, VolumeRecord};
 use tonic::Status;
 
 use super::sharing;
 use crate::clock::now_unix_s;
 use crate::peers::{lookup, rules, volume_state};
 use crate::state::Engine;
+
+/// Enough for several failovers in a day.
+const GAPS_MAX: usize = 8;
 
 /// Ends the volume's export or shared attachments, whose clients would return with stale caches. Then records the rewrite.
 pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status> {
@@ -48,20 +51,55 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
     Ok(())
 }
 
-/// Its period begins with the last round, and includes the earlier period for as long as recovery points reach back to that.
+/// The new gap begins with the last round, after which the other cluster's clients may have written.
 fn record(catalogue: &Catalogue, volume: &VolumeRecord, now: u64) -> Rewrite {
-    let round_unix_s: u64 = catalogue.last_round(volume.group).map_or(0, |own| own.created_unix_s);
-    let recent: Option<Rewrite> = volume
-        .policy
-        .protection
-        .rewrite
-        .filter(|own| own.until_unix_s + POINTS_S >= now);
-    Rewrite {
-        from_unix_s: recent.map_or(round_unix_s, |own| own.from_unix_s.min(round_unix_s)),
+    let earlier: Rewrite = volume.policy.protection.rewrite.clone().unwrap_or_default();
+    let gap: Gap = Gap {
+        from_unix_s: catalogue.last_round(volume.group).map_or(0, |own| own.created_unix_s),
         until_unix_s: now,
+    };
+    Rewrite {
+        gaps: with_gap(earlier.gaps, gap),
         next_snapshot: catalogue
             .cluster
             .as_ref()
             .map_or(0, |cluster| cluster.next_snapshot.get()),
+    }
+}
+
+/// Joins the two closest gaps if there are too many. That only refuses more, and the long times as a primary stay between them.
+fn with_gap(mut gaps: Vec<Gap>, new: Gap) -> Vec<Gap> {
+    gaps.retain(|gap| gap.until_unix_s + POINTS_S >= new.until_unix_s);
+    gaps.push(new);
+    let closest: Option<usize> =
+        (1..gaps.len()).min_by_key(|&at| gaps[at].from_unix_s.saturating_sub(gaps[at - 1].until_unix_s));
+    if let Some(at) = closest.filter(|_| gaps.len() > GAPS_MAX) {
+        let later: Gap = gaps.remove(at);
+        gaps[at - 1] = Gap {
+            from_unix_s: later.from_unix_s.min(gaps[at - 1].from_unix_s),
+            until_unix_s: later.until_unix_s.max(gaps[at - 1].until_unix_s),
+        };
+    }
+    gaps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_as_a_primary_outlasts_any_number_of_rounds() {
+        let round = |minute: u64| Gap {
+            from_unix_s: minute * 60 + 2,
+            until_unix_s: minute * 60 + 60,
+        };
+        let gaps: Vec<Gap> = (0..100).chain(200..900).map(round).fold(Vec::new(), with_gap);
+        assert_eq!(gaps.len(), GAPS_MAX);
+        for minute in 0..900 {
+            let is_in_gap: bool = gaps
+                .iter()
+                .any(|gap| (gap.from_unix_s..gap.until_unix_s).contains(&(minute * 60 + 30)));
+            assert_eq!(is_in_gap, !(100..200).contains(&minute), "{minute}");
+        }
     }
 }

@@ -8,7 +8,7 @@ use cairn_api::control as api;
 use cairn_api::labels::COPY;
 use cairn_api::reserved::Owner;
 use cairn_api::state::{Access, Content, Life, Operation, State};
-use cairn_catalogue::{Catalogue, Rewrite, VolumeRecord};
+use cairn_catalogue::{Catalogue, Rewrite, SnapshotPhase, VolumeRecord};
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
@@ -23,7 +23,7 @@ fn is_copied(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
 
 /// The content of a volume whose last rewrite has not ended with a round, provided that it is still fenced.
 fn rewriting(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Content> {
-    let rewrite: Rewrite = volume.policy.protection.rewrite?;
+    let rewrite: &Rewrite = volume.policy.protection.rewrite.as_ref()?;
     match catalogue.last_round(volume.group) {
         Some(round) => (round.id.get() < rewrite.next_snapshot).then_some(Content::ApplyingRound),
         None => is_copied(catalogue, volume).then_some(Content::WithoutRound),
@@ -90,28 +90,34 @@ pub(crate) async fn admit_snapshots<'a>(
     volumes: &[String],
     name: &str,
 ) -> Result<(Vec<VolumeRecord>, Option<MutexGuard<'a, ()>>), Status> {
-    let mut catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let operation: Operation = match Owner::of(name) {
         Owner::User | Owner::Backup => Operation::Snapshot,
         Owner::Round | Owner::PartialRound | Owner::Diverged => Operation::Round,
     };
-    let mut turn: Option<MutexGuard<'a, ()>> = None;
-    let may_be_standby = |volume: &String| {
-        catalogue
-            .volume_by_name(volume)
-            .is_some_and(|own| is_copied(&catalogue, own))
-    };
-    if operation == Operation::Snapshot && volumes.iter().any(may_be_standby) {
-        turn = Some(engine.planning.admission.lock().await);
-        catalogue = engine.meta.view();
-    }
     let mut admitted: Vec<VolumeRecord> = Vec::new();
     for volume in volumes {
         let found: &VolumeRecord = lookup::volume(&catalogue, volume)?;
-        if catalogue.snapshot_by_name(found.group, name).is_none() {
+        if catalogue
+            .snapshot_by_name(found.group, name)
+            .is_none_or(|own| own.phase == SnapshotPhase::Deleting)
+        {
             admit(engine, &catalogue, volume, operation).await?;
         }
         admitted.push(found.clone());
     }
-    Ok((admitted, turn))
+    if operation == Operation::Round || !admitted.iter().any(|volume| is_copied(&catalogue, volume)) {
+        return Ok((admitted, None));
+    }
+    let turn: MutexGuard<'a, ()> = engine.planning.admission.lock().await;
+    let now: Arc<Catalogue> = engine.meta.view();
+    for volume in &admitted {
+        if lookup::volume(&now, &volume.name)?.policy.protection.rewrite != volume.policy.protection.rewrite {
+            return Err(Status::unavailable(format!(
+                "a round of volume '{}' has just begun",
+                volume.name
+            )));
+        }
+    }
+    Ok((admitted, Some(turn)))
 }

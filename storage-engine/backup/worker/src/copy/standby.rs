@@ -38,7 +38,10 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
             sector_size: primary.sector_size,
             ..VolumeSpec::default()
         };
-        let request: api::CreateVolumeRequest = named.creation(name, &placement);
+        let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
+            actor: api::Actor::Cairn.into(),
+            ..named.creation(name, &placement)
+        };
         cluster.call(&format!("cannot create standby volume '{name}'"), async |client| {
             client.create_volume(request.clone()).await
         })

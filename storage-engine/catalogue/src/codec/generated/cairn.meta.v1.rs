@@ -1017,7 +1017,7 @@ pub struct Binned {
     #[prost(uint64, tag = "2")]
     pub until_unix_s: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Protection {
     #[prost(uint64, optional, tag = "1")]
     pub bin_s: ::core::option::Option<u64>,
@@ -1030,19 +1030,24 @@ pub struct Protection {
     pub rewrite: ::core::option::Option<Rewrite>,
 }
 /// A copy's replacement of a volume's content.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Rewrite {
-    /// The period that recovery points do not cover.
+    /// The periods that recovery points do not cover, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+    /// The content may be half a round until a round's snapshot has this id or a higher one.
+    #[prost(uint64, tag = "2")]
+    pub next_snapshot: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gap {
     #[prost(uint64, tag = "1")]
     pub from_unix_s: u64,
     #[prost(uint64, tag = "2")]
     pub until_unix_s: u64,
-    /// The content may be half a round until a round's snapshot has this id or a higher one.
-    #[prost(uint64, tag = "3")]
-    pub next_snapshot: u64,
 }
 /// Version 8 of the rules. Each kind uses the fields that its command has.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Undo {
     #[prost(enumeration = "undo::Kind", tag = "1")]
     pub kind: i32,
