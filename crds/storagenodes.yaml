@@ -183,6 +183,9 @@ spec:
                       id:
                         description: The id in the disk's superblock. It does not change with the device name.
                         type: string
+                      missingId:
+                        description: "While the disk is missing: the id that it had."
+                        type: string
                       path:
                         description: Its current device path.
                         type: string
