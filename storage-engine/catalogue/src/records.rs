@@ -451,6 +451,28 @@ pub struct SnapshotRecord {
     pub reverted_epoch: u64,
 }
 
+impl SnapshotRecord {
+    /// An ordinary snapshot that is asked for, and not taken yet.
+    pub(crate) const fn requested(group: GroupId, id: SnapshotId, name: String, created_unix_s: u64) -> Self {
+        Self {
+            group,
+            id,
+            name,
+            created_unix_s,
+            phase: SnapshotPhase::Creating,
+            index: LogIndex(0),
+            size_bytes: 0,
+            together: None,
+            hidden: false,
+            binned: None,
+            kind: SnapshotKind::Plain,
+            frozen: false,
+            is_kept: false,
+            reverted_epoch: 0,
+        }
+    }
+}
+
 /// What a snapshot belongs to that is made together with others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Together {

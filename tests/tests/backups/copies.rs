@@ -220,8 +220,8 @@ fn an_undeleted_standby_has_its_last_round() -> Result<()> {
     })
 }
 
-/// Exports the standby's volume from its disk, while its engine is down.
-fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
+/// Exports a volume from its disk, while its engine is down.
+pub(crate) fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
     standby.cluster.engines[0].kill()?;
     let (disk, image) = (
         &standby.cluster.engines[0].config.disks[0],

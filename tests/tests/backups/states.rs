@@ -1,7 +1,7 @@
 //! What a volume admits while a copy or a sleep works on it, and what it remembers afterwards.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
@@ -10,7 +10,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{PATIENCE, Worker, with_sites};
-use crate::user::{MIB, add_vault, alone, cairn, noisy, read, refused, typed};
+use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed};
 
 fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
     let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
@@ -64,7 +64,7 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
 
 #[test]
 fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
-    with_sites(&alone(), |[east, _], _| {
+    with_sites(&alone(), |[mut east, _], _| {
         let before: u64 = east.load(10)?.stop();
         east.round()?;
         let revert: String = format!("volume revert data --to {}", quiet_moment()?);
@@ -81,6 +81,8 @@ fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
         let kept: &str = plan["to"].as_str().context("no name")?;
         ensure!(snapshots(east.cluster, "data")?.len() == 2);
         ensure!(typed(east.cluster, "snapshot create data --name more").is_err());
+        let exported: Ran = crate::copies::export(&mut east, &format!("data@{kept}"))?;
+        ensure!(exported.code == Some(0), "{}", exported.text());
         east.round()?;
         let deleted: Ran = cairn(east.cluster, "volume delete wal --force").ok()?;
         ensure!(deleted.stderr.contains("no round is sent"), "{}", deleted.text());
@@ -151,6 +153,31 @@ fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
             refused(cairn(cluster, words), 4, &["exists and differs"])?;
         }
         ensure!(read(cluster, "twin")? == data);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_time_asleep_does_not_count_towards_the_next_sleep() -> Result<()> {
+    const IDLE: Duration = Duration::from_secs(15);
+    let options: ClusterOptions = ClusterOptions {
+        settings: "usage_interval_s = 1\n",
+        ..alone()
+    };
+    with_fresh(&options, |cluster| {
+        add_vault(cluster)?;
+        typed(
+            cluster,
+            "volume create v --size 1MiB --replicas 1 --sleep-target vault --sleep-after 15s",
+        )?;
+        wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v"))?;
+        sleep(IDLE * 4 / 3);
+        let woken: Instant = Instant::now();
+        typed(cluster, "volume wake v")?;
+        let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+        await_volume(cluster, "v", |volume| volume["asleep"] == true)?;
+        // Samples have whole seconds.
+        ensure!(woken.elapsed() > IDLE * 4 / 5, "it was awake for {:?}", woken.elapsed());
         Ok(())
     })
 }

@@ -32,7 +32,8 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["pages", "undo", "wire"],
+    &["pages", "wire"],
+    &["undo"],
     &[
         "accounts",
         "former",
@@ -48,7 +49,9 @@ const CATALOGUE_ROWS: Rows = &[
     &["records", "table"],
     &["divergence", "group", "indices"],
     &["catalogue"],
-    &["bin", "change", "command", "duties", "steps", "tiering", "vote"],
+    &[
+        "bin", "change", "command", "duties", "holders", "steps", "tiering", "vote",
+    ],
     &["journal"],
     &["codec", "limits", "observation", "quota"],
     &["layout", "quorum"],

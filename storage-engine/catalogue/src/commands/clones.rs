@@ -12,7 +12,7 @@
 //! then rebuilt on the disk that has the source's new one. A salvaged source also gets its missing replicas at once, and a clone whose
 //! snapshot the salvage has lost pins nothing.
 
-use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::ByteSize;
 use cairn_core::BASES_MAX;
 use cairn_core::event::Base;
@@ -22,7 +22,6 @@ use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::{deletion, snapshots};
 use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
-use crate::undo::SnapshotKind;
 use crate::wire::Provenance;
 
 /// What a volume was created from. Once it has slept, its origin is the backup of that sleep instead.
@@ -133,20 +132,8 @@ pub(crate) fn begin(
             let id = cluster.next_snapshot;
             cluster.next_snapshot = id.next();
             let record = SnapshotRecord {
-                group: source.group,
-                id,
-                name: String::new(),
-                created_unix_s: source.created_unix_s,
-                phase: SnapshotPhase::Creating,
-                index: LogIndex(0),
-                size_bytes: 0,
-                together: None,
                 hidden: true,
-                binned: None,
-                kind: SnapshotKind::Plain,
-                frozen: false,
-                is_kept: false,
-                reverted_epoch: 0,
+                ..SnapshotRecord::requested(source.group, id, String::new(), source.created_unix_s)
             };
             // The volume may grow before it is made: the clone is of what there is now.
             (id, volume.size_bytes, name.clone(), Some(record))

@@ -62,20 +62,8 @@ pub(crate) fn create(
     let id = cluster.next_snapshot;
     cluster.next_snapshot = id.next();
     let snapshot = SnapshotRecord {
-        group,
-        id,
-        name: name.to_owned(),
-        created_unix_s,
-        phase: SnapshotPhase::Creating,
-        index: LogIndex(0),
-        size_bytes: 0,
-        together: None,
-        hidden: false,
-        binned: None,
         kind,
-        frozen: false,
-        is_kept: false,
-        reverted_epoch: 0,
+        ..SnapshotRecord::requested(group, id, name.to_owned(), created_unix_s)
     };
     let changes = vec![Change::Cluster(cluster), Change::Snapshot(snapshot)];
     Ok((Outcome::Snapshot(id), changes))

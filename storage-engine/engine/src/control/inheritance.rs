@@ -62,6 +62,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         source_snapshot: was.source_snapshot,
         source_backup: was.source_backup,
         restore_bytes: was.restore_bytes,
+        actor: was.actor,
         near: was.near,
         near_only: was.near_only,
         terms: Some(all.terms()),

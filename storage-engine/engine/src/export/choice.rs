@@ -350,7 +350,13 @@ impl<'a> Contents<'a> {
     }
 
     fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {
-        let is_meant = |own: &&Snapshot| means(word, own.snapshot_id.get(), own.name.as_deref());
+        let kept: Option<SnapshotId> = self
+            .catalogues
+            .all
+            .iter()
+            .find_map(|copy| Some(copy.keepable(volume.volume_id, word)?.id));
+        let is_meant =
+            |own: &&Snapshot| kept == Some(own.snapshot_id) || means(word, own.snapshot_id.get(), own.name.as_deref());
         let records = self
             .catalogues
             .all
