@@ -36,7 +36,7 @@ use crate::sector::SectorSize;
 use crate::{device_nodes, modules, read_ahead};
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
-const HOLDER_PATIENCE: Duration = Duration::from_secs(90);
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a keeper may take until its device can be used.
 const START_TIME_MAX: Duration = Duration::from_secs(25);
 /// How long one may take to end.
@@ -137,7 +137,7 @@ impl Devices {
             nbd_socket,
             client: client.to_owned(),
             kind,
-            holder_patience: HOLDER_PATIENCE,
+            holder_patience: HOLDER_TIMEOUT,
         })
     }
 

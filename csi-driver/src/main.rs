@@ -76,7 +76,7 @@ use settings::{Arguments, Mode};
 
 /// For so long engines that cannot answer are asked again: shorter than the sidecars' time-outs of 10 s and more, so that users are
 /// told a reason.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// SIGHUP asks a daemon to read its files anew, which these programs do by themselves. Above all, it must not end who keeps a volume.
 fn outlive_hangups() {
@@ -139,7 +139,7 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         .identity
         .as_deref()
         .map(|dir| Credentials::load(Paths::in_folder(dir)));
-    let engines = Engines::new(&settings.engines, PATIENCE).known_by(credentials.transpose()?);
+    let engines = Engines::new(&settings.engines, TIMEOUT).known_by(credentials.transpose()?);
     tracing::info!(engines = ?engines.addresses(), "controller");
     let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max, settings.backup_targets)
         .with_shared_filesystems(settings.shared_filesystems);
@@ -172,7 +172,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     if let Err(error) = std::fs::write(cairn_api::volume_device::file(&settings.nbd_socket), kind.to_string()) {
         tracing::warn!(%error, "the engine cannot be told the kind of block device");
     }
-    let engines = Engines::new(&settings.engines, PATIENCE);
+    let engines = Engines::new(&settings.engines, TIMEOUT);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
     let devices = |dir: &Path, client: &str| {
         Devices::new(

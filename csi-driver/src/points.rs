@@ -13,7 +13,7 @@ use crate::protocol::csi::NodePublishVolumeRequest;
 pub(crate) const RECOVERY_POINTS: &str = "recoveryPoints";
 const POD_UID: &str = "csi.storage.k8s.io/pod.uid";
 /// For a volume that was created without points. Only the engine knows whether it has them now.
-const OPTIONAL_PATIENCE: Duration = Duration::from_secs(3);
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn before_pod(engines: &Engines, publish: &NodePublishVolumeRequest) -> Result<(), Status> {
     let Some(pod) = publish.volume_context.get(POD_UID).filter(|_| !publish.readonly) else {
@@ -29,6 +29,6 @@ pub(crate) async fn before_pod(engines: &Engines, publish: &NodePublishVolumeReq
     if publish.volume_context.contains_key(RECOVERY_POINTS) {
         return take.await.map(drop);
     }
-    let _ = timeout(OPTIONAL_PATIENCE, take).await;
+    let _ = timeout(OPTIONAL_TIMEOUT, take).await;
     Ok(())
 }

@@ -29,7 +29,7 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(10);
 const PAGE_VOLUMES_MAX: u32 = 2000;
 
 /// What one call has found out.
-pub(crate) struct Heard {
+pub(crate) struct HealthReport {
     /// `None` from engines of an earlier release.
     pub(crate) health: Option<Health>,
     /// Where to ask on: the engine that answered first, and none that is silent.
@@ -37,7 +37,7 @@ pub(crate) struct Heard {
 }
 
 /// Asks the engine that answered last time, and others only if that one does not.
-pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<Heard, Failure> {
+pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<HealthReport, Failure> {
     let there = pods.iter().filter(|pod| pod.running && !pod.leaving);
     let mut there: Vec<(String, String)> = there
         .filter_map(|pod| Some((pod.address.clone()?, pod.node.clone())))
@@ -70,7 +70,7 @@ pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<Heard, 
     there.retain(|(address, name)| *address != answering && !is_silent(name));
     let answering: Option<String> = (is_usable || there.is_empty()).then_some(answering);
     let others = there.into_iter().map(|(address, _)| address);
-    Ok(Heard {
+    Ok(HealthReport {
         engines: answering.into_iter().chain(others).collect(),
         health,
     })
@@ -127,7 +127,7 @@ impl Holder {
     }
 }
 
-impl Heard {
+impl HealthReport {
     /// The engines, for one call from now.
     pub(crate) fn engines(&self, context: &Context) -> Engines {
         context.certificates.engines(self.engines.clone(), CALL_TIME_MAX)

@@ -18,7 +18,7 @@ use crate::{Tool, http, ports, wait};
 /// It talks to nobody but the pages that it is given.
 const FLAGS: &str = "--headless=new --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update \
                      --disable-sync --hide-scrollbars";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A browser with one tab. It ends with this value.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Browser {
             port,
             session: String::new(),
         };
-        wait::until("chromedriver listens", PATIENCE, || {
+        wait::until("chromedriver listens", TIMEOUT, || {
             Ok(TcpStream::connect(("127.0.0.1", port))?)
         })?;
         let profile: String = format!("--user-data-dir={}", dir.join("chromium").display());
@@ -56,7 +56,7 @@ impl Browser {
             .chain([profile.as_str()])
             .chain(geteuid().is_root().then_some("--no-sandbox"));
         let wanted: Value = json!({
-            "timeouts": {"implicit": PATIENCE.as_millis(), "script": PATIENCE.as_millis()},
+            "timeouts": {"implicit": TIMEOUT.as_millis(), "script": TIMEOUT.as_millis()},
             "goog:chromeOptions": {"args": Vec::from_iter(flags)}, "goog:loggingPrefs": {"browser": "ALL"},
         });
         let made: Value = browser.call("/session", &json!({"capabilities": {"alwaysMatch": wanted}}))?;
@@ -85,7 +85,7 @@ impl Browser {
 
     fn on(&self, xpath: &str, verb: &str, body: &Value) -> Result<()> {
         // A live page may replace it meanwhile.
-        wait::until(xpath, PATIENCE, || {
+        wait::until(xpath, TIMEOUT, || {
             let found: Value = self.call("/element", &json!({"using": "xpath", "value": xpath}))?;
             let id: &str = found
                 .as_object()
@@ -112,7 +112,7 @@ impl Browser {
 
     /// Waits until the page shows this text.
     pub fn sees(&self, text: &str) -> Result<()> {
-        wait::until(&format!("the page shows '{text}'"), PATIENCE, || {
+        wait::until(&format!("the page shows '{text}'"), TIMEOUT, || {
             let shown: Value = self.run("return document.body.innerText")?;
             ensure!(
                 shown.as_str().is_some_and(|shown| shown.contains(text)),

@@ -65,11 +65,11 @@ fn sample(line: &str) -> Option<(String, String, f64)> {
 }
 
 /// How long an engine may take to accept a connection, and to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A plain HTTP GET: the status code and the body.
 pub fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
-    let mut response: Response<Body> = http::agent(Some(PATIENCE))
+    let mut response: Response<Body> = http::agent(Some(TIMEOUT))
         .get(format!("http://{address}{path}"))
         .call()
         .with_context(|| address.to_string())?;

@@ -11,7 +11,7 @@ use crate::wait;
 
 const BLOCK: usize = 4096;
 /// How long a follower may take to store a block that its volume has acknowledged.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The content of a block that is unlike any other.
 pub fn marked(number: u64) -> Vec<u8> {
@@ -21,7 +21,7 @@ pub fn marked(number: u64) -> Vec<u8> {
 
 /// The offsets of a block's copies on a disk, once it has any.
 pub fn places(disk: &Path, content: &[u8]) -> Result<Vec<u64>> {
-    wait::until("the block is on the disk", PATIENCE, || {
+    wait::until("the block is on the disk", TIMEOUT, || {
         let bytes: Vec<u8> = std::fs::read(disk)?;
         let blocks = (0..).step_by(BLOCK).zip(bytes.chunks_exact(BLOCK));
         let found: Vec<u64> = blocks

@@ -11,7 +11,7 @@ use crate::command::{Ran, Tool};
 use crate::wait;
 
 /// For how long refusals may blame a stall.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The words with which they do.
 const SIGNS: [&str; 12] = [
     "has no leader now",
@@ -30,7 +30,7 @@ const SIGNS: [&str; 12] = [
 
 /// Runs a command until it ends without blaming a stall, or `is_expected`.
 pub fn answer(command: impl Fn() -> Tool, is_expected: impl Fn(&Ran) -> bool) -> Result<Ran> {
-    wait::until("no engine is stalled", PATIENCE, || {
+    wait::until("no engine is stalled", TIMEOUT, || {
         let ran: Ran = command().run()?;
         let said: String = ran.text();
         let is_stalled: bool = ran.code != Some(0) && SIGNS.iter().any(|sign| said.contains(sign));

@@ -16,7 +16,7 @@ use crate::views::{DiskRemovalView, DiskView};
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the engine gets to close the disk, once the cluster is done with it.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(4);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// `cairn disk remove`.
 pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(), CliError> {
@@ -92,7 +92,7 @@ async fn is_cancelled(context: &Context, id: &str) -> bool {
 
 async fn is_closed_soon(context: &Context, id: &str) -> bool {
     let begun: Instant = Instant::now();
-    while begun.elapsed() < CLOSE_PATIENCE && !context.engines.is_over() {
+    while begun.elapsed() < CLOSE_TIMEOUT && !context.engines.is_over() {
         let disk: Option<DiskView> = disk::find(context, id).await;
         if disk.is_none_or(|disk| disk.replicas.is_none()) {
             return true;

@@ -276,7 +276,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         kept_for_backups(context, name).await
     };
     // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
-    let has_round: bool = of_backups.iter().any(|own| cairn_backup::copy::is_for_copy(own));
+    let has_round: bool = of_backups.iter().any(|own| cairn_backup::replication::is_for_copy(own));
     if has_round {
         of_backups.clear();
     }

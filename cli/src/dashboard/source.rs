@@ -19,7 +19,7 @@ use crate::health::look::ClusterState;
 /// A look that is older is taken anew.
 const FRESH: Duration = Duration::from_secs(4);
 /// How long a page waits for that.
-const PATIENCE: Duration = Duration::from_millis(120);
+const PAGE_TIMEOUT: Duration = Duration::from_millis(120);
 /// How long engines may take.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// The changes of the start page are read less often: engines go through a day of their logs for them.
@@ -140,7 +140,7 @@ impl Source {
             state.is_looking = true;
             let source: Arc<Self> = Arc::clone(self);
             std::thread::spawn(move || source.runtime.block_on(source.look()));
-            state = self.wait(state, PATIENCE);
+            state = self.wait(state, PAGE_TIMEOUT);
         }
         (state.seen.clone(), state.error.clone())
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::error::{CliError, Kind};
 use crate::progress::Waiting;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An error of `probe` counts as "not yet", and is shown. One of `go_on` ends the wait.
 pub(super) fn until(
@@ -22,7 +22,7 @@ pub(super) fn until(
             Ok(false) => String::new(),
             Err(error) => format!(": {}", error.what),
         };
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > TIMEOUT {
             return Err(CliError::new(
                 Kind::Unavailable,
                 format!("timed out waiting until {what}{why}"),

@@ -14,7 +14,7 @@ use crate::views::{Check, PreflightView, Verdict};
 
 const PODS: &str = "--selector=cairn.storage/preflight";
 /// For pulling the image, and the two minutes in which nodes wait for each other.
-const PATIENCE: Duration = Duration::from_secs(420);
+const TIMEOUT: Duration = Duration::from_secs(420);
 
 pub(super) fn checks(kubectl: &Kubectl, args: &PreflightArgs, image: &str) -> Result<Vec<Check>, CliError> {
     let server: String = text(&kubectl.json(&["version"])?["serverVersion"]["gitVersion"]).to_owned();
@@ -111,7 +111,7 @@ fn gather(kubectl: &Kubectl) -> Result<Vec<Check>, CliError> {
     let pods: Vec<Value> = loop {
         let pods: Vec<Value> = kubectl.list(&["pods", PODS])?;
         let over: usize = pods.iter().filter(|pod| is_over(pod)).count();
-        if over == pods.len() || begun.elapsed() > PATIENCE {
+        if over == pods.len() || begun.elapsed() > TIMEOUT {
             break pods;
         }
         bar.say(over as u64, pods.len() as u64, "nodes checked");

@@ -1,6 +1,6 @@
 //! Copies in another cluster.
 
-use cairn_backup::copy::Status;
+use cairn_backup::replication::Status;
 use cairn_backup::{now_unix_s, time_text};
 use serde::Serialize;
 

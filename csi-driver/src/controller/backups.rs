@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Manifest, Order, Pin, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 use tonic::{Code, Status};
 
-use super::cuts::Cuts;
 use super::jobs::Jobs;
+use super::pending_snapshots::PendingSnapshots;
 use super::size::signed;
 use crate::engine::Engines;
 use crate::protocol::csi;
@@ -29,7 +29,7 @@ pub(super) const TARGET: &str = "target";
 /// The parameter that sets a backup's read rate, which otherwise gives way to clients.
 pub(super) const RATE: &str = "mibPerSecond";
 /// How long engines and store may be away: within the sidecars' time-out.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Half of what the provisioner allows a call.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -87,7 +87,7 @@ pub(super) struct Backups {
     targets: Targets,
     engines: cairn_client::Engines,
     jobs: Arc<Jobs>,
-    cuts: Arc<Mutex<Cuts>>,
+    pending_snapshots: Arc<Mutex<PendingSnapshots>>,
     restorer: SyncSender<()>,
 }
 
@@ -95,15 +95,15 @@ impl Backups {
     pub(super) fn new(engines: &Engines, targets: PathBuf) -> Self {
         Self {
             restorer: restore::attend(
-                engines.for_worker(PATIENCE),
+                engines.for_worker(TIMEOUT),
                 Targets(targets.clone()),
                 Handle::current(),
                 |text| tracing::warn!("{text}"),
             ),
             targets: Targets(targets),
-            engines: engines.for_worker(PATIENCE),
+            engines: engines.for_worker(TIMEOUT),
             jobs: Arc::default(),
-            cuts: Arc::default(),
+            pending_snapshots: Arc::default(),
         }
     }
 
@@ -119,7 +119,7 @@ impl Backups {
             let run = || {
                 work(
                     &Cluster::connect(&own.engines, &runtime)?,
-                    &target.open(&runtime, PATIENCE)?,
+                    &target.open(&runtime, TIMEOUT)?,
                     &path,
                 )
             };
@@ -175,7 +175,10 @@ impl Backups {
             .parse()
             .map_err(|error| status(&error))?;
         // Also while the store is unreachable.
-        self.cuts.lock().await.renew(&path.to_string(), Instant::now());
+        self.pending_snapshots
+            .lock()
+            .await
+            .renew(&path.to_string(), Instant::now());
         match self.ask(&path, made_before).await {
             Err(missing) if missing.code() == Code::NotFound => {}
             known => {
@@ -220,7 +223,12 @@ impl Backups {
 
     /// The snapshot of a backup's first call. If that is deleted meanwhile, the backup must fail rather than hold a later instant.
     async fn cut(&self, path: &BackupPath, volume: String, name: String) -> Result<api::Snapshot, Status> {
-        if let Some(first) = self.cuts.lock().await.renew(&path.to_string(), Instant::now()) {
+        if let Some(first) = self
+            .pending_snapshots
+            .lock()
+            .await
+            .renew(&path.to_string(), Instant::now())
+        {
             return Ok(first);
         }
         let snapshot: api::Snapshot = self
@@ -229,14 +237,14 @@ impl Backups {
             })
             .await?;
         Ok(self
-            .cuts
+            .pending_snapshots
             .lock()
             .await
             .insert(path.to_string(), snapshot, Instant::now()))
     }
 
     async fn forget_cut(&self, path: &BackupPath) {
-        self.cuts.lock().await.remove(&path.to_string());
+        self.pending_snapshots.lock().await.remove(&path.to_string());
     }
 
     /// Its space comes back with the next collection.
@@ -271,16 +279,16 @@ impl Backups {
         like: api::CreateVolumeRequest,
         make: impl FnOnce(api::CreateVolumeRequest) -> F,
     ) -> Result<api::Volume, Status> {
-        let (restore_bytes, (hold, warning)): (u64, (Hold, Option<String>)) = self
+        let (restore_bytes, (pin, warning)): (u64, (Pin, Option<String>)) = self
             .ask(&path, move |_, repository, _| {
-                let (hold, warning) = restore::hold(repository, &id)?;
-                Ok((repository.held(&hold)?.data_bytes(), (hold, warning)))
+                let (pin, warning) = restore::pin(repository, &id)?;
+                Ok((repository.pinned(&pin)?.data_bytes(), (pin, warning)))
             })
             .await?;
         warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
         let made = make(api::CreateVolumeRequest {
             source_snapshot: path.to_string(),
-            source_backup: hold.to_string(),
+            source_backup: pin.to_string(),
             restore_bytes,
             ..like
         })
@@ -288,12 +296,12 @@ impl Backups {
         // If it has been called already, it looks anyway.
         let _ = self.restorer.try_send(());
         let is_unused: bool = match &made {
-            Ok(volume) => restore::origin_of(volume).as_ref() != Some(&hold),
+            Ok(volume) => restore::origin_of(volume).as_ref() != Some(&pin),
             Err(status) => restore::is_refusal(status),
         };
         if is_unused {
             // It expires otherwise.
-            let _ = self.ask(&path, move |_, repository, _| repository.release(&hold)).await;
+            let _ = self.ask(&path, move |_, repository, _| repository.release(&pin)).await;
         }
         made
     }

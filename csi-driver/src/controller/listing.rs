@@ -13,7 +13,7 @@ use super::pages;
 use crate::engine::{Client, Engines};
 
 /// Without a meta leader there is no watch, but a list.
-const WATCH_PATIENCE: Duration = Duration::from_secs(2);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Volumes in one answer. A sidecar accepts 4 MiB.
 const PAGE_VOLUMES_MAX: i32 = 2000;
 /// For so long a node that was listed is taken to exist.
@@ -106,12 +106,12 @@ impl Listing {
     }
 
     async fn update(&self) -> Option<MutexGuard<'_, VolumeWatch>> {
-        let mut watch: MutexGuard<'_, VolumeWatch> = timeout(WATCH_PATIENCE, self.watch.lock()).await.ok()?;
+        let mut watch: MutexGuard<'_, VolumeWatch> = timeout(WATCH_TIMEOUT, self.watch.lock()).await.ok()?;
         let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
         while let Some(request) = next {
             let ask = |mut client: Client, request| async move { client.watch_volumes(request).await };
             next = watch.take(
-                timeout(WATCH_PATIENCE, self.engines.call(request, ask))
+                timeout(WATCH_TIMEOUT, self.engines.call(request, ask))
                     .await
                     .ok()?
                     .ok()?,

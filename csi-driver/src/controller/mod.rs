@@ -9,7 +9,6 @@
 
 mod backups;
 mod content;
-mod cuts;
 mod freeze;
 mod group;
 mod jobs;
@@ -18,6 +17,7 @@ mod metadata;
 mod modify;
 mod pages;
 pub(crate) mod parameters;
+mod pending_snapshots;
 mod place;
 mod readers;
 pub(crate) mod size;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// The socket, in the volume's folder.
 const SOCKET: &str = "keeper.sock";
 /// How long either side waits for the other. Both are on the same machine, and no question waits for an engine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a keeper is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub(super) fn serve(listener: &UnixListener, answer: impl Fn(Question) -> Status
 }
 
 fn question_of(stream: &UnixStream) -> io::Result<Question> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)
@@ -102,7 +102,7 @@ pub(crate) fn has_ended(error: &io::Error) -> bool {
 pub(crate) fn ask(dir: &Path, question: Question) -> io::Result<Status> {
     let (_open, path) = short(dir)?;
     let stream = UnixStream::connect(path)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     (&stream).write_all(&line_of(&question)?)?;
     let mut line = String::new();
     BufReader::new(&stream).read_line(&mut line)?;

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_backup::copy::{INTERVAL_METRIC, STANDBY_METRIC};
+use cairn_backup::replication::{INTERVAL_METRIC, STANDBY_METRIC};
 use kube::ResourceExt as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;

@@ -23,7 +23,7 @@ use crate::hooks::Hooks;
 /// The manager of the fields that it writes.
 pub(super) const MANAGER: &str = "cairn-backup";
 /// How long a job waits for engines or a store that are away.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
 pub(super) struct Pod {
@@ -52,7 +52,7 @@ impl Pod {
             hooks: Hooks::new("backups", &args.hook_namespaces).await?,
             has_copies: args.copies,
             files: cairn_backup::Targets(args.config.with_file_name("backup-targets")),
-            engines: Engines::new(vec![args.engines], PATIENCE)
+            engines: Engines::new(vec![args.engines], TIMEOUT)
                 .known_by(Some(Credentials::load(Paths::in_folder(&args.identity))?)),
         })
     }

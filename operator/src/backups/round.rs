@@ -8,14 +8,14 @@ use kube::ResourceExt as _;
 use tokio::runtime::Handle;
 
 use super::plan::Plan;
-use super::pod::PATIENCE;
+use super::pod::TIMEOUT;
 use crate::claims::Claim;
 use crate::hooks::{Hooks, Quiesced};
 
 pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks, runtime: &Handle) -> Result<()> {
-    let repository: Repository = target.open(runtime, PATIENCE)?;
+    let repository: Repository = target.open(runtime, TIMEOUT)?;
     if plan.schedule.spec.lock_days > 0 {
-        target.location.require_locks(runtime, PATIENCE)?;
+        target.location.require_locks(runtime, TIMEOUT)?;
     }
     let mut listed: Vec<Listed> = repository.list(None)?;
     let lacking: Vec<&Claim> = plan.lacking(&listed);

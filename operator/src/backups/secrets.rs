@@ -26,7 +26,7 @@ const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
 /// How long a look waits for a store that stops answering.
-pub(super) const LOOK_PATIENCE: Duration = Duration::from_secs(15);
+pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct Given(Api<Secret>, Secret);
 
@@ -159,7 +159,7 @@ impl Kept {
         }
         // A target that was renamed is retired in this very look, and so still under its old name here.
         let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
-        blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_PATIENCE)).await
+        blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_TIMEOUT)).await
     }
 
     /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes

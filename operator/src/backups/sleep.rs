@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
 use tokio::runtime::Handle;
 
-use super::pod::{PATIENCE, Pod, blocking};
+use super::pod::{Pod, TIMEOUT, blocking};
 use super::targets::Targets;
 use super::worker::{Job, Worker};
 use crate::conditions::{Finding, State};
@@ -52,7 +52,7 @@ pub(super) async fn look(pod: &Pod, targets: &Targets, worker: &mut Worker) -> R
 
 fn sleep(cluster: &Cluster, target: Option<Target>, order: &SleepOrder, runtime: &Handle) -> Result<()> {
     let target: Target = target.with_context(|| format!("the BackupTarget {} is missing or unusable", order.target))?;
-    cluster.put_to_sleep(&target.open(runtime, PATIENCE)?, order, &|_, _, _| {})?;
+    cluster.put_to_sleep(&target.open(runtime, TIMEOUT)?, order, &|_, _, _| {})?;
     tracing::info!(volume = order.volume, backup = order.backup, "asleep");
     Ok(())
 }

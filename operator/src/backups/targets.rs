@@ -13,8 +13,8 @@ use kube::ResourceExt as _;
 use kube::api::Api;
 use tokio::time::Instant;
 
-use super::pod::{MANAGER, PATIENCE, Pod, blocking};
-use super::secrets::{self, Kept, LOOK_PATIENCE};
+use super::pod::{MANAGER, Pod, TIMEOUT, blocking};
+use super::secrets::{self, Kept, LOOK_TIMEOUT};
 use super::worker::{Job, Worker};
 use crate::conditions::{Finding, State};
 use crate::context::write_status;
@@ -99,7 +99,7 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
         });
     }
     blocking(|runtime| {
-        let repository: Repository = target.open(runtime, LOOK_PATIENCE)?;
+        let repository: Repository = target.open(runtime, LOOK_TIMEOUT)?;
         Ok(Open {
             backups: repository.list(None)?,
             is_recoverable: key.map_or(Ok(false), |key| repository.is_opened_by(&key))?,
@@ -203,7 +203,7 @@ fn maintain(
     let (pod, name): (Pod, String) = (pod.clone(), wished.name_any());
     let keep_woken: Option<Duration> = wished.spec.keep_woken_days.map(|days| DAY * u32::from(days));
     let work = move |runtime: &tokio::runtime::Handle| {
-        let repository: Repository = target.open(runtime, PATIENCE)?;
+        let repository: Repository = target.open(runtime, TIMEOUT)?;
         let maintained: Result<u64> = runtime
             .block_on(pod.cluster())
             .and_then(|cluster| Ok(cluster.maintain(&name, &repository, keep_woken)?));

@@ -41,7 +41,7 @@ use crate::{binding, claims, engines, health};
 const MANAGER: &str = "cairn-operator-branch";
 const BRANCHED: &str = "Branched";
 const FAILED: &str = "BranchFailed";
-const PATIENCE: SignedDuration = SignedDuration::from_mins(8);
+const TIMEOUT: SignedDuration = SignedDuration::from_mins(8);
 const LATER: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped, if branches are enabled.
@@ -95,7 +95,7 @@ async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<A
     let is_late: bool = status
         .conditions
         .iter()
-        .any(|own| own.status != "True" && Timestamp::now().duration_since(own.last_transition_time.0) > PATIENCE);
+        .any(|own| own.status != "True" && Timestamp::now().duration_since(own.last_transition_time.0) > TIMEOUT);
     let finding: [Finding; 1] = [match Box::pin(step(&context, &branch, &imports, &mut status)).await {
         Ok(finding) => finding,
         Err(error) if is_late || error.is::<Refusal>() => {

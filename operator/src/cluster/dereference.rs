@@ -19,7 +19,7 @@ use super::validate::validate;
 use crate::context::{Context, Error};
 use crate::crds::StorageCluster;
 use crate::engines::{self, EnginePod};
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 use crate::{directories, failover, owners};
 
 /// The time that engines have to say what cluster they are.
@@ -44,7 +44,7 @@ pub(super) struct ObservedCluster {
     /// The cluster, if there is one and it answers.
     pub(super) cluster: Option<ClusterStatus>,
     /// Who is silent and who may be away, if the cluster says so.
-    pub(super) heard: Option<Heard>,
+    pub(super) health_report: Option<HealthReport>,
     /// The id of the cluster that was founded here, as the status remembers it.
     pub(super) known_id: Option<String>,
     /// Nodes that are shown already.
@@ -87,7 +87,7 @@ impl ObservedCluster {
 
     /// What the engines have decided, unless they are silent or of an earlier release.
     pub(super) fn health(&self) -> Option<&Health> {
-        self.heard.as_ref()?.health.as_ref()
+        self.health_report.as_ref()?.health.as_ref()
     }
 }
 
@@ -104,9 +104,9 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         .filter(|(_, node)| !node.cluster_id.is_empty())
         .map(|(address, _)| address.clone())
         .collect();
-    let (cluster, heard): (Option<ClusterStatus>, Option<Heard>) = status(context, &pods, members)
+    let (cluster, health_report): (Option<ClusterStatus>, Option<HealthReport>) = status(context, &pods, members)
         .await
-        .map_or((None, None), |(cluster, heard)| (Some(cluster), heard));
+        .map_or((None, None), |(cluster, health_report)| (Some(cluster), health_report));
     let pods_refused = if pods.len() < nodes.len() {
         refusal(context).await?
     } else {
@@ -121,7 +121,7 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         owners: owners::owners(&context.client, &context.args).await?,
         answers,
         cluster,
-        heard,
+        health_report,
         known_id: object.status.as_ref().and_then(|status| status.cluster_id.clone()),
         shown: context
             .cache
@@ -133,17 +133,21 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
 }
 
 /// The cluster's status, with its volumes from the watch if there is a meta leader.
-async fn status(context: &Context, pods: &[EnginePod], members: Vec<String>) -> Option<(ClusterStatus, Option<Heard>)> {
+async fn status(
+    context: &Context,
+    pods: &[EnginePod],
+    members: Vec<String>,
+) -> Option<(ClusterStatus, Option<HealthReport>)> {
     if members.is_empty() {
         return None;
     }
-    let heard: Option<Heard> = health::ask(context, pods).await.ok();
+    let health_report: Option<HealthReport> = health::ask(context, pods).await.ok();
     let engines: cairn_client::Engines = context.certificates.engines(members, CLUSTER_TIME_MAX);
-    let cluster: ClusterStatus = match &heard {
-        Some(heard) => heard.cluster(context, &engines).await.ok()?,
+    let cluster: ClusterStatus = match &health_report {
+        Some(health_report) => health_report.cluster(context, &engines).await.ok()?,
         None => joining::cluster(&engines).await.ok()?,
     };
-    Some((cluster, heard))
+    Some((cluster, health_report))
 }
 
 async fn default_requests(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Defaults, Error> {

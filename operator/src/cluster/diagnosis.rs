@@ -12,7 +12,7 @@ use cairn_client::diagnosis::{Observation, Problem, activity, diagnose};
 use crate::conditions::{Finding, State};
 use crate::context::Context;
 use crate::engines;
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 
 const HEALTHY: &str = "Healthy";
 /// Its message has ages, so each diagnosis of a problem may cost a write to the API server.
@@ -28,9 +28,9 @@ pub(crate) async fn run(context: &Context) {
 }
 
 async fn observe(context: &Context) -> Option<Observation> {
-    let heard: Heard = health::ask(context, &engines::pods(context)).await.ok()?;
-    let engines: Engines = heard.engines(context);
-    let cluster: api::ClusterStatus = heard.cluster(context, &engines).await.ok()?;
+    let health_report: HealthReport = health::ask(context, &engines::pods(context)).await.ok()?;
+    let engines: Engines = health_report.engines(context);
+    let cluster: api::ClusterStatus = health_report.cluster(context, &engines).await.ok()?;
     let measured: api::Activity = activity(&engines.renewed(), api::GetActivityRequest::default()).await;
     Some(Observation::complete(&engines.renewed(), cluster, measured).await)
 }

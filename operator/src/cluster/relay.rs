@@ -19,7 +19,7 @@ use crate::hash::hash;
 use crate::pki::certificates::ENGINES;
 
 /// How long a relay may take to end.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may take to start. A node that is slow to start it is as slow to start the new engine, so its pods need it most.
 const START_TIME_MAX: Duration = Duration::from_secs(300);
 /// What it needs of the engine's volumes.
@@ -88,7 +88,7 @@ fn awaited(relay: &Pod, turn: &str, now: Timestamp) -> Option<String> {
     let age: Duration = now.duration_since(since).unsigned_abs();
     match relay.status.as_ref().and_then(|status| status.phase.as_deref()) {
         _ if name != turn || ends.is_some() => {
-            (age <= 2 * PATIENCE).then(|| format!("the relay of {name} is handing its volumes back"))
+            (age <= 2 * TIMEOUT).then(|| format!("the relay of {name} is handing its volumes back"))
         }
         None | Some("Pending") => (age <= START_TIME_MAX).then(|| format!("{name} starts a relay for its volumes")),
         Some(_) => None,
@@ -118,7 +118,7 @@ fn pod(engines: &Value, node: &str, shares_key: bool) -> Value {
     spec["nodeName"] = json!(node);
     spec["affinity"] = Value::Null;
     spec["restartPolicy"] = json!("Never");
-    spec["terminationGracePeriodSeconds"] = json!(PATIENCE.as_secs());
+    spec["terminationGracePeriodSeconds"] = json!(TIMEOUT.as_secs());
     spec["volumes"] = needed(&spec["volumes"]);
     for volume in spec["volumes"].as_array_mut().into_iter().flatten() {
         if shares_key && volume["name"] == identity::VOLUME {

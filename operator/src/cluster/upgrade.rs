@@ -21,7 +21,7 @@ use crate::budgets;
 use crate::compat::quorums;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod, TEMPLATE_ANNOTATION};
-use crate::health::{self, Heard, Holder};
+use crate::health::{self, HealthReport, Holder};
 
 /// How long the cache may take to show a deletion, just after it was found current.
 const CACHE_LAG_MAX: Duration = Duration::from_secs(3);
@@ -85,13 +85,13 @@ async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Err
 
 /// Gives back the permits of all engines that serve, but for the one whose turn it is.
 async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
-    let (Some(heard), Some(health)) = (&seen.heard, seen.health()) else {
+    let (Some(health_report), Some(health)) = (&seen.health_report, seen.health()) else {
         return;
     };
     for node in health.nodes.iter().filter(|node| Holder::Upgrade.has_asked(node)) {
         let serves: bool = seen.serving().any(|engine| engine.node_id == node.node_id);
         if serves && turn != Some(&node.name) {
-            heard.give_back(context, node, Holder::Upgrade).await;
+            health_report.give_back(context, node, Holder::Upgrade).await;
         }
     }
 }
@@ -100,27 +100,33 @@ async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>
 async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Result<Option<String>, Error> {
     // An engine's turn comes without a cluster only before there is one.
     let Some(cluster) = &seen.cluster else { return Ok(None) };
-    let Some(heard) = &seen.heard else {
+    let Some(health_report) = &seen.health_report else {
         return Ok(Some("the cluster does not answer".to_owned()));
     };
     let away: BTreeSet<String> = budgets::let_go(context).await?;
     // The only node could never have a permit, and would take no new volumes while it asks.
     let has_others = |health: &&Health| health.nodes.iter().any(|node| !node.gone && node.name != name);
-    Ok(match heard.health.as_ref().filter(has_others) {
-        Some(health) => ask(context, heard, health, name, &away).await,
+    Ok(match health_report.health.as_ref().filter(has_others) {
+        Some(health) => ask(context, health_report, health, name, &away).await,
         None => quorums::loss(cluster, name, &away),
     })
 }
 
 /// Asks for the permit, and returns why it is not granted. The budgets of those in `away` are open.
-async fn ask(context: &Context, heard: &Heard, health: &Health, name: &str, away: &BTreeSet<String>) -> Option<String> {
+async fn ask(
+    context: &Context,
+    health_report: &HealthReport,
+    health: &Health,
+    name: &str,
+    away: &BTreeSet<String>,
+) -> Option<String> {
     // One that is no member has nothing that anybody needs.
     let node = health::node(health, name)?;
     let mut let_go = away.iter().filter_map(|other| health::node(health, other));
     if let Some(other) = let_go.find(|other| !other.permitted) {
         return Some(format!("{} was released, and the engines do not know yet", other.name));
     }
-    match heard.drain(context, node, Holder::Upgrade).await {
+    match health_report.drain(context, node, Holder::Upgrade).await {
         Ok(Drain { granted: true, .. }) => None,
         Ok(Drain { reason, .. }) => Some(format!("{name} cannot stop now: {reason}")),
         Err(failure) => Some(failure.what),

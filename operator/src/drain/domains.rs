@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
 use crate::context::Context;
-use crate::health::Heard;
+use crate::health::HealthReport;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const RACK: &str = "topology.cairn.storage/rack";
@@ -21,7 +21,7 @@ impl Domains {
     pub(super) async fn tell(
         &mut self,
         context: &Context,
-        heard: &Heard,
+        health_report: &HealthReport,
         health: &Health,
         nodes: &BTreeMap<String, Node>,
     ) {
@@ -38,7 +38,7 @@ impl Domains {
                 rack,
             };
             if told.get(&request.node) != Some(&request) {
-                let located = heard
+                let located = health_report
                     .engines(context)
                     .call("the node's zone and rack were not applied", async |client| {
                         client.locate_node(request.clone()).await

@@ -7,7 +7,7 @@ use cairn_api::control::{ClusterStatus, Health, Volume};
 
 use super::permits::NodeView;
 use crate::context::Context;
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 
 /// How long an answer is used.
 const AGE_MAX: Duration = Duration::from_secs(10);
@@ -34,14 +34,20 @@ pub(super) struct Locations {
 
 impl Locations {
     /// Reads them again if that is due. If the engines do not answer, the last answer stays.
-    pub(super) async fn refresh(&mut self, context: &Context, heard: &Heard, health: &Health, nodes: &[NodeView]) {
+    pub(super) async fn refresh(
+        &mut self,
+        context: &Context,
+        health_report: &HealthReport,
+        health: &Health,
+        nodes: &[NodeView],
+    ) {
         let leaving = nodes.iter().filter(|node| node.leaves.is_some());
         let leaving: usize = leaving.filter_map(|node| health::node(health, &node.name)).count();
         // One node holds a quorum only of unreplicated volumes, which move unless they wait.
         if leaving == 0 || (leaving == 1 && health.waiting.is_empty()) {
             *self = Self::default();
         } else if self.read.is_none_or(|read| read.elapsed() >= AGE_MAX) {
-            match heard.cluster(context, &heard.engines(context)).await {
+            match health_report.cluster(context, &health_report.engines(context)).await {
                 Ok(cluster) => *self = Self::of(&cluster),
                 Err(error) => tracing::warn!(%error, "the replicas of leaving nodes could not be listed"),
             }

@@ -101,18 +101,21 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     for node in &seen.left_over {
         pdb::remove(context, node).await?;
     }
-    let verdicts = match (&seen.heard.health, &seen.earlier) {
+    let verdicts = match (&seen.health_report.health, &seen.earlier) {
         (Some(health), _) => {
             readmission::readmit(context, &seen, health).await;
-            memory.domains.tell(context, &seen.heard, health, &seen.objects).await;
+            memory
+                .domains
+                .tell(context, &seen.health_report, health, &seen.objects)
+                .await;
             memory
                 .locations
-                .refresh(context, &seen.heard, health, &seen.nodes)
+                .refresh(context, &seen.health_report, health, &seen.nodes)
                 .await;
             memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
             memory.risks.note_expiry(&seen.signs.expiring, health);
             memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
-            permits::ask(context, &seen.heard, health, &seen.nodes, &memory.turns).await
+            permits::ask(context, &seen.health_report, health, &seen.nodes, &memory.turns).await
         }
         (None, Some(cluster)) => compat::decide(cluster, &seen.nodes),
         (None, None) => return Ok(()),
@@ -122,8 +125,8 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     *context.protection.lock().await = Some(memory.risks.finding());
     let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
     pdb::apply(&maker, &seen.nodes, &verdicts).await?;
-    if let Some(health) = &seen.heard.health {
-        permits::give_back(context, &seen.heard, health, &seen.nodes, &memory.turns).await;
+    if let Some(health) = &seen.health_report.health {
+        permits::give_back(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
         placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
     }
     detector::apply(&maker, &seen.nodes, &verdicts).await?;
@@ -132,7 +135,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
 
 /// Tells the engines that a node is gone for good. They look themselves whether it answers.
 async fn remove(context: &Context, seen: &ObservedNodes, id: &str) -> Result<(), Error> {
-    let engines = seen.heard.engines(context);
+    let engines = seen.health_report.engines(context);
     // The machine is gone already: to refuse would save no volume, and keep its name from its successor.
     let request = RemoveNodeRequest {
         node: id.to_owned(),

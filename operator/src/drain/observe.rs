@@ -19,11 +19,11 @@ use super::signs::Signs;
 use crate::budgets;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 
 /// What was there a moment ago.
 pub(super) struct ObservedNodes {
-    pub(super) heard: Heard,
+    pub(super) health_report: HealthReport,
     pub(super) pods: Vec<EnginePod>,
     /// The whole cluster, if its engines are of an earlier release.
     pub(super) earlier: Option<ClusterStatus>,
@@ -51,7 +51,7 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
 
 fn is_calm(seen: &ObservedNodes) -> bool {
     let has_no_request = |node: &NodeHealth| node.gone || node.holders.is_empty();
-    seen.heard
+    seen.health_report
         .health
         .as_ref()
         .is_some_and(|health| health.nodes.iter().all(has_no_request))
@@ -84,16 +84,16 @@ async fn objects(context: &Context, is_cached: bool) -> Result<(Vec<Node>, Vec<P
 
 async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes>, Error> {
     let pods = engines::pods(context);
-    let Ok(heard) = health::ask(context, &pods).await else {
+    let Ok(health_report) = health::ask(context, &pods).await else {
         return Ok(None);
     };
-    let earlier: Option<ClusterStatus> = match heard.health {
+    let earlier: Option<ClusterStatus> = match health_report.health {
         Some(_) => None,
-        None => Some(joining::cluster(&heard.engines(context)).await?),
+        None => Some(joining::cluster(&health_report.engines(context)).await?),
     };
     let (nodes, idle, budgets) = objects(context, is_cached).await?;
     let nodes: BTreeMap<String, Node> = nodes.into_iter().map(|node| (node.name_any(), node)).collect();
-    let members = members(context, known(&heard, earlier.as_ref()), &nodes, &pods).await;
+    let members = members(context, known(&health_report, earlier.as_ref()), &nodes, &pods).await;
     let [guards, detectors] = [GUARD, DETECTOR].map(|component| by_node(&idle, component));
     let budgets: BTreeMap<String, bool> = budgets
         .iter()
@@ -109,7 +109,7 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
         .filter(|pod| pod.running && !pod.leaving)
         .map(|pod| pod.node.as_str())
         .collect();
-    let signs = Signs::read(context, &nodes, heard.health.as_ref(), is_cached).await?;
+    let signs = Signs::read(context, &nodes, health_report.health.as_ref(), is_cached).await?;
     let views = nodes.iter().map(|(name, node)| {
         let (leaves, cause) = signs.leaves(node).unzip();
         NodeView {
@@ -130,7 +130,7 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
         signs,
         objects: nodes,
         pods,
-        heard,
+        health_report,
         earlier,
         members,
         left_over,
@@ -147,8 +147,8 @@ fn by_node<'a>(pods: &'a [Pod], component: &str) -> BTreeMap<String, &'a Pod> {
 }
 
 /// The members of the cluster that are not given up yet, by name, as the engines see them.
-fn known(heard: &Heard, earlier: Option<&ClusterStatus>) -> Vec<(String, MemberView)> {
-    let voted = heard.health.iter().flat_map(|health| &health.nodes);
+fn known(health_report: &HealthReport, earlier: Option<&ClusterStatus>) -> Vec<(String, MemberView)> {
+    let voted = health_report.health.iter().flat_map(|health| &health.nodes);
     let voted = voted.filter(|node| !node.gone).map(|node: &NodeHealth| {
         let member = MemberView {
             id: node.node_id.clone(),

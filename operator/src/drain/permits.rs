@@ -16,7 +16,7 @@ use super::idle::Phase;
 use super::signs::Cause;
 use super::turns::Turn;
 use crate::context::Context;
-use crate::health::{self, Heard, Holder};
+use crate::health::{self, HealthReport, Holder};
 
 /// A node of Kubernetes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -65,7 +65,7 @@ impl Verdict {
 /// Asks for the permits of the nodes that are to leave, and says what follows for each node.
 pub(super) async fn ask(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     health: &Health,
     nodes: &[NodeView],
     turns: &BTreeMap<String, Turn>,
@@ -85,12 +85,12 @@ pub(super) async fn ask(
             continue;
         }
         let answer: Option<Result<Drain, Failure>> = match node.leaves {
-            Some(holder) => Some(heard.drain(context, member, holder).await),
+            Some(holder) => Some(health_report.drain(context, member, holder).await),
             None => None,
         };
         if turn == Some(&Turn::First)
             && !Holder::Evict.has_asked(member)
-            && let Err(error) = heard.drain(context, member, Holder::Evict).await
+            && let Err(error) = health_report.drain(context, member, Holder::Evict).await
         {
             tracing::warn!(node = node.name, %error, "a drained node is not emptied first yet");
         }
@@ -117,7 +117,7 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
 /// Gives back what is not wanted any more. The budgets have been written.
 pub(super) async fn give_back(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     health: &Health,
     nodes: &[NodeView],
     turns: &BTreeMap<String, Turn>,
@@ -127,7 +127,7 @@ pub(super) async fn give_back(
             continue;
         };
         for holder in unwanted(node, member, turns.get(&node.name)) {
-            heard.give_back(context, member, holder).await;
+            health_report.give_back(context, member, holder).await;
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) async fn readmit(context: &Context, seen: &ObservedNodes, health: &He
         let Some(address) = pods.find_map(|pod| pod.address.as_ref()) else {
             continue;
         };
-        match add(&seen.heard.engines(context), address).await {
+        match add(&seen.health_report.engines(context), address).await {
             Ok(()) => tracing::info!(node = node.name, "a node that was retired is used again"),
             Err(error) => tracing::info!(node = node.name, %error, "a node that was retired is not added yet"),
         }

@@ -22,7 +22,7 @@ use crate::conditions::{Finding, State};
 use crate::health::{self, Holder};
 
 /// How long a new guard may take to run.
-const GUARD_PATIENCE: Duration = Duration::from_secs(30);
+const GUARD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The engines list so many waiting volumes at most.
 const WAITING_MAX: usize = 100;
 /// Names in a message.
@@ -69,7 +69,7 @@ impl Risks {
         let late = self
             .guardless
             .iter()
-            .filter(|(_, since)| now >= **since + GUARD_PATIENCE);
+            .filter(|(_, since)| now >= **since + GUARD_TIMEOUT);
         self.unguarded = late.map(|(name, _)| name.clone()).collect();
     }
 

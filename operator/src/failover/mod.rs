@@ -1,14 +1,14 @@
 //! Node failover: releases a failed node's volumes within seconds, by fencing them in the engines first and updating Kubernetes second.
 //!
 //! [`watch`] polls the engines' vote every second. It runs on every operator replica, so that a new leader already knows the age of the
-//! node leases. [`decide`] is a pure function of those observations, and [`carry`] executes its decisions.
+//! node leases. [`decide`] is a pure function of those observations, and [`execute`] executes its decisions.
 //!
 //! The order makes this safe: once a quorum of a volume's replicas has fenced the old attachment, nothing on the unreachable node can
 //! write, so every later step may fail or be repeated. If none of the node's volumes can be fenced for lack of a quorum, nothing changes in
 //! Kubernetes.
 
-mod carry;
 mod decide;
+mod execute;
 mod leases;
 mod taint;
 mod users;
@@ -96,7 +96,7 @@ async fn look(
     let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
     if decisions.iter().any(|(_, decision)| needs_volumes(decision)) {
         let decided: Instant = Instant::now();
-        let volumes: Vec<cairn_api::control::Volume> = seen.heard.volumes(context).await?;
+        let volumes: Vec<cairn_api::control::Volume> = seen.health_report.volumes(context).await?;
         if decided.elapsed() > DECISION_AGE_MAX {
             let Some(again) = watch.look(context, leases).await?.filter(|_| *leads.borrow()) else {
                 return Ok(PAUSE_MIN);
@@ -110,9 +110,9 @@ async fn look(
     for (node, decision) in decisions {
         let done = match decision {
             Decision::Leave => Ok(()),
-            Decision::Fence => carry::fence(context, &seen, &node).await,
-            Decision::Return => carry::give_back(context, &node).await,
-            Decision::Release => carry::release(context, &seen, &node).await,
+            Decision::Fence => execute::fence(context, &seen, &node).await,
+            Decision::Return => execute::give_back(context, &node).await,
+            Decision::Release => execute::release(context, &seen, &node).await,
         };
         let longest: Duration = if done.is_ok() {
             REPEAT_PAUSE_MAX

@@ -22,7 +22,7 @@ use super::leases::Leases;
 use super::taint::is_fenced;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 use crate::leader;
 
 /// The namespace of kubelets' leases.
@@ -41,7 +41,7 @@ pub(super) struct ObservedNodes {
     pub(super) nodes: Vec<NodeView>,
     /// None, unless there is something to do about a node.
     pub(super) volumes: Vec<Volume>,
-    pub(super) heard: Heard,
+    pub(super) health_report: HealthReport,
 }
 
 impl Watch {
@@ -61,20 +61,20 @@ impl Watch {
         own.get_opt(leader::LEASE).await?;
         leases.lock().await.note([], Instant::now());
         let pods: Vec<EnginePod> = engines::pods(context);
-        let Ok(heard) = health::ask(context, &pods).await else {
+        let Ok(health_report) = health::ask(context, &pods).await else {
             return Ok(None);
         };
-        let voted: BTreeMap<&str, &NodeHealth> = heard
+        let voted: BTreeMap<&str, &NodeHealth> = health_report
             .health
             .as_ref()
             .map(|health| watched(health, &pods))
             .unwrap_or_default();
-        let silences: Vec<(String, bool)> = match &heard.health {
+        let silences: Vec<(String, bool)> = match &health_report.health {
             Some(_) => voted
                 .values()
                 .map(|node| (node.name.clone(), node.silent_ms > 0))
                 .collect(),
-            None => crate::compat::silences::silences(context, &heard.engines, self.is_calm()).await,
+            None => crate::compat::silences::silences(context, &health_report.engines, self.is_calm()).await,
         };
         let now = Instant::now();
         let since = silences.into_iter().map(|(name, is_silent)| {
@@ -112,7 +112,7 @@ impl Watch {
         Ok(Some(ObservedNodes {
             nodes: views.collect(),
             volumes: Vec::new(),
-            heard,
+            health_report,
         }))
     }
 }

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::claims::Claims;
 use crate::context::Context;
-use crate::health::Heard;
+use crate::health::HealthReport;
 use crate::pool::bytes;
 
 /// As `kubectl cairn undelete` reads it. What does not fit is left out, the least important first.
@@ -68,7 +68,7 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
 }
 
 /// Failures are retried with the next pass. Engines of an earlier release have no bin.
-pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volume: &Volume) {
+pub(super) async fn look(context: &Context, health_report: &HealthReport, claims: &Claims, volume: &Volume) {
     let wanted: Option<String> = claims
         .bound(volume)
         .and_then(|(object, claim)| manifest(object, claim, claims.namespace_of(claim)?));
@@ -85,7 +85,7 @@ pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volu
             claim_manifest: wanted,
             ..ProtectVolumeRequest::default()
         };
-        heard
+        health_report
             .engines(context)
             .call_once("its PVC was not noted", async |client| {
                 client.protect_volume(request.clone()).await
@@ -98,7 +98,7 @@ pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volu
             keep_snapshots: true,
             ..DeleteVolumeRequest::default()
         };
-        let binned = heard
+        let binned = health_report
             .engines(context)
             .call_once("it stays an orphan", async |client| {
                 client.bin_volume(request.clone()).await

@@ -15,7 +15,7 @@ use kube::ResourceExt;
 
 use crate::conditions::shortened;
 use crate::context::{Context, Error};
-use crate::health::Heard;
+use crate::health::HealthReport;
 
 const LABEL_BYTES_MAX: usize = 255;
 
@@ -109,9 +109,14 @@ impl Claims {
     }
 
     /// Brings a volume's labels up to date. Engines of an earlier release keep none.
-    pub(super) async fn mark(&self, context: &Context, heard: &Heard, volume: &Volume) -> Result<(), Error> {
+    pub(super) async fn mark(
+        &self,
+        context: &Context,
+        health_report: &HealthReport,
+        volume: &Volume,
+    ) -> Result<(), Error> {
         let labels: HashMap<String, String> = self.changes(volume, Timestamp::now().as_second());
-        if labels.is_empty() || heard.health.is_none() || volume.state() == VolumeState::Deleting {
+        if labels.is_empty() || health_report.health.is_none() || volume.state() == VolumeState::Deleting {
             return Ok(());
         }
         let request = UpdateVolumeRequest {
@@ -119,7 +124,7 @@ impl Claims {
             labels,
             ..Default::default()
         };
-        let updated = heard
+        let updated = health_report
             .engines(context)
             .call("its labels were not changed", async |client| {
                 client.update_volume(request.clone()).await

@@ -8,12 +8,12 @@ use crate::context::Context;
 use crate::crds::{IscsiSpec, IscsiStatus};
 use crate::engines;
 use crate::hash::hash;
-use crate::health::Heard;
+use crate::health::HealthReport;
 
 /// Brings `status` up to date, or says why the spec cannot be applied.
 pub(super) async fn apply(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     volume: &Volume,
     spec: Option<&IscsiSpec>,
     status: &mut Option<IscsiStatus>,
@@ -58,7 +58,7 @@ pub(super) async fn apply(
             return Ok(());
         }
     }
-    let exported = heard
+    let exported = health_report
         .engines(context)
         .call_once("the iSCSI export was not changed", async |client| {
             client.export_volume(request.clone()).await

@@ -40,7 +40,7 @@ use crate::conditions::{Finding, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{Volume, VolumeSpec, VolumeStatus};
 use crate::engines;
-use crate::health::{self, Heard};
+use crate::health::{self, HealthReport};
 
 pub(crate) use status::object_name;
 
@@ -101,10 +101,10 @@ where
 }
 
 async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
-    let Ok(heard) = health::ask(context, &engines::pods(context)).await else {
+    let Ok(health_report) = health::ask(context, &engines::pods(context)).await else {
         return Ok(());
     };
-    let mut volumes: Vec<api::Volume> = heard.watched_volumes(context).await?;
+    let mut volumes: Vec<api::Volume> = health_report.watched_volumes(context).await?;
     // After the volumes: a claim is there before its volume is.
     let claims: Claims = claims();
     // Growth cannot wait for thousands of mirrors.
@@ -113,7 +113,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
     for volume in &volumes {
         let name: String = object_name(&volume.name);
         let mirror: Option<Arc<Volume>> = mirrors.get(&ObjectRef::new(&name));
-        if let Err(error) = Box::pin(look_at(context, &heard, &claims, volume, mirror)).await {
+        if let Err(error) = Box::pin(look_at(context, &health_report, &claims, volume, mirror)).await {
             tracing::warn!(volume = volume.name, %error, "cannot reconcile a volume; retrying");
         }
         names.insert(name);
@@ -133,7 +133,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
 
 async fn look_at(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     claims: &Claims,
     volume: &api::Volume,
     mirror: Option<Arc<Volume>>,
@@ -152,11 +152,17 @@ async fn look_at(
         // Its wishes were for an earlier volume of this name.
         return remove(context, &mirror).await;
     }
-    let exported: Result<(), String> =
-        iscsi::apply(context, heard, volume, mirror.spec.iscsi.as_ref(), &mut old.iscsi).await;
+    let exported: Result<(), String> = iscsi::apply(
+        context,
+        health_report,
+        volume,
+        mirror.spec.iscsi.as_ref(),
+        &mut old.iscsi,
+    )
+    .await;
     let findings: [Finding; 4] = [
-        status::placed(volume, heard.health.as_ref()),
-        spec::apply(context, heard, volume, &mirror.spec, exported.err()).await,
+        status::placed(volume, health_report.health.as_ref()),
+        spec::apply(context, health_report, volume, &mirror.spec, exported.err()).await,
         room,
         status::healthy(volume),
     ];
@@ -169,12 +175,12 @@ async fn look_at(
         Some((_, claim)) => context.tell(claim, &news).await,
         None => context.tell(&*mirror, &news).await,
     }
-    bin::look(context, heard, claims, volume).await;
-    claims.mark(context, heard, volume).await?;
+    bin::look(context, health_report, claims, volume).await;
+    claims.mark(context, health_report, volume).await?;
     match claims.bound(volume) {
-        Some((_, claim)) => rollout::note(context, heard, volume, claim)
+        Some((_, claim)) => rollout::note(context, health_report, volume, claim)
             .await
-            .and(tenancy::note(context, heard, volume, claim).await),
+            .and(tenancy::note(context, health_report, volume, claim).await),
         None => Ok(()),
     }
 }

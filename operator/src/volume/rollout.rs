@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use crate::context::{Context, Error};
-use crate::health::Heard;
+use crate::health::HealthReport;
 use crate::pods;
 
 /// Of the pods of StatefulSets, and of Deployments.
@@ -52,7 +52,7 @@ fn advance(mut rollout: Rollout, point: Point, pods: &[Pod]) -> Rollout {
 
 pub(super) async fn note(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     volume: &Volume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), Error> {
@@ -72,7 +72,7 @@ pub(super) async fn note(
         return Ok(());
     }
     let (engines, request): (Engines, GetVolumeRequest) = (
-        heard.engines(context),
+        health_report.engines(context),
         GetVolumeRequest {
             name: volume.name.clone(),
         },

@@ -5,7 +5,7 @@ use cairn_api::control::{LimitVolumeRequest, MoveVolumeRequest, SetReplicasReque
 use crate::conditions::{Finding, State};
 use crate::context::Context;
 use crate::crds::VolumeSpec;
-use crate::health::Heard;
+use crate::health::HealthReport;
 use crate::pool::bytes;
 
 /// A call that brings a volume nearer to what is wished for. Each may be repeated while it is under way.
@@ -19,14 +19,14 @@ enum Change {
 /// Asks for each change; one that is refused holds up no other. `refusal` is that of the iSCSI export.
 pub(super) async fn apply(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     volume: &Volume,
     spec: &VolumeSpec,
     refusal: Option<String>,
 ) -> Finding {
     let mut refusals: Vec<String> = Vec::from_iter(refusal);
     for change in changes(volume, spec) {
-        let done = heard
+        let done = health_report
             .engines(context)
             .call_once("not changed", async |client| match change.clone() {
                 Change::Limits(request) => client.limit_volume(request).await,

@@ -14,7 +14,7 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
-use crate::health::Heard;
+use crate::health::HealthReport;
 
 /// A volume gets a new id when it falls asleep. The name of its backup has the old one, third from the end.
 pub(super) fn has_slept_as(volume: &Volume, id: &str) -> bool {
@@ -27,7 +27,7 @@ pub(super) fn has_slept_as(volume: &Volume, id: &str) -> bool {
 
 pub(super) async fn note(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     volume: &Volume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), Error> {
@@ -44,9 +44,9 @@ pub(super) async fn note(
             )
             .await?;
     }
-    match label(context, heard, volume, claim)
+    match label(context, health_report, volume, claim)
         .await
-        .and(adopt(context, heard, volume, namespace).await)
+        .and(adopt(context, health_report, volume, namespace).await)
     {
         // During an upgrade.
         Err(failure) if failure.code.is_some_and(is_unsupported) => Ok(()),
@@ -56,7 +56,7 @@ pub(super) async fn note(
 
 async fn label(
     context: &Context,
-    heard: &Heard,
+    health_report: &HealthReport,
     volume: &Volume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), Failure> {
@@ -79,7 +79,7 @@ async fn label(
         labels,
         ..Default::default()
     };
-    heard
+    health_report
         .engines(context)
         .call_once("its labels were not changed", async |client| {
             client.update_volume(request.clone()).await
@@ -88,7 +88,12 @@ async fn label(
         .map(drop)
 }
 
-async fn adopt(context: &Context, heard: &Heard, volume: &Volume, tenant: String) -> Result<(), Failure> {
+async fn adopt(
+    context: &Context,
+    health_report: &HealthReport,
+    volume: &Volume,
+    tenant: String,
+) -> Result<(), Failure> {
     if volume.terms.as_ref().is_some_and(|terms| terms.tenant == tenant) {
         return Ok(());
     }
@@ -100,7 +105,7 @@ async fn adopt(context: &Context, heard: &Heard, volume: &Volume, tenant: String
         }),
         parts: vec!["tenant".to_owned()],
     };
-    heard
+    health_report
         .engines(context)
         .call_once("its tenant was not set", async |client| {
             client.set_terms(request.clone()).await

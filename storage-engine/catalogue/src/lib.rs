@@ -33,7 +33,7 @@ mod change;
 pub mod codec;
 mod command;
 pub mod commands;
-pub mod cut;
+pub mod compaction;
 mod decide;
 mod divergence;
 pub mod donors;

@@ -2,7 +2,7 @@
 
 use cairn_api::client::ClientId;
 use cairn_api::iscsi::Export;
-use cairn_core::event::{Handing, Writer};
+use cairn_core::event::{AttachmentChange, Writer};
 
 /// A client of a shared volume, or the engine that serves an iSCSI export.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,12 +73,12 @@ impl Sharing {
     }
 
     /// Fences the writers of all earlier terms, and nobody else.
-    pub fn fence(&self) -> Handing {
+    pub fn fence(&self) -> AttachmentChange {
         let holder: ClientId = ClientId::of_term(self.term);
         if self.is_active() {
-            Handing::resume(holder, holder)
+            AttachmentChange::resume(holder, holder)
         } else {
-            Handing::give_back(holder)
+            AttachmentChange::give_back(holder)
         }
     }
 

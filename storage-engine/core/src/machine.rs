@@ -25,7 +25,7 @@ use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
 use crate::disk::space::anchors::Anchors;
 use crate::disk::space::status::Teller;
-use crate::disk::{Origin, ReadPurpose, Shared};
+use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
     CommandError, CommandId, CommandReply, DiskFault, Effect, Event, IoId, RecoverySummary, Report, Stage,
 };
@@ -61,7 +61,7 @@ struct Writing {
 
 /// A core that serves.
 struct Running {
-    shared: Shared,
+    context: DiskContext,
     groups: BTreeMap<GroupId, Group>,
     /// The number under which each group was last dropped: that number and those below it never come back.
     dropped: BTreeMap<GroupId, ReplicaId>,
@@ -226,7 +226,7 @@ impl Core {
     pub fn load_maps(&mut self, read: &mut dyn FnMut(u64, u32) -> bytes::Bytes) {
         if let Phase::Running(running) = &mut self.phase {
             for group in running.groups.values_mut() {
-                group.load_all(&mut running.shared, read);
+                group.load_all(&mut running.context, read);
             }
         }
     }
@@ -254,7 +254,7 @@ impl Core {
 
     /// Whether the log has a damaged header that is not cut off yet: for checks.
     pub fn has_damaged_log(&self) -> bool {
-        matches!(&self.phase, Phase::Running(running) if running.shared.damaged_frame.is_some())
+        matches!(&self.phase, Phase::Running(running) if running.context.damaged_frame.is_some())
     }
 
     /// Whether a checkpoint has found no free segment: for checks.
@@ -269,7 +269,7 @@ impl Core {
                 let group = running.groups.get(&group)?;
                 Some(LeaseStatus {
                     term: Term(group.term()),
-                    until: group.lease_end(&running.shared),
+                    until: group.lease_end(&running.context),
                 })
             }
             _ => None,
@@ -303,7 +303,7 @@ impl Core {
     pub fn wind_down(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
         let mut is_done: bool = true;
         self.run(now, effects, |running| {
-            is_done = running.scrub.wind_down(&running.shared);
+            is_done = running.scrub.wind_down(&running.context);
             if !is_done {
                 running.settle();
             }
@@ -349,7 +349,7 @@ impl Core {
         let finished = outcome.and_then(|outcome| recovering.finish(&self.config, self.seeded, now, outcome));
         match finished.map(|ready| Running::new(&self.config, now, ready)) {
             Ok(mut running) => {
-                running.shared.memory = Arc::clone(&self.memory);
+                running.context.memory = Arc::clone(&self.memory);
                 running.scrub.superblocks = SuperblockScrub::new(self.superblock, now);
                 let opening = running.opening.as_ref().filter(|_| self.config.limits.asks_to_open);
                 if let Some(incarnation) = opening.map(|(summary, _)| summary.incarnation) {
@@ -383,7 +383,7 @@ impl Running {
     fn new(config: &CoreConfig, now: Timestamp, ready: Ready) -> Self {
         let mut running: Self = Self {
             next_tick: now.after(config.timing.tick),
-            shared: ready.shared,
+            context: ready.context,
             groups: ready.groups,
             dropped: ready.dropped,
             lost: BTreeMap::new(),
@@ -409,7 +409,7 @@ impl Running {
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
         };
-        running.shared.beats.awake.extend(running.groups.keys());
+        running.context.beats.awake.extend(running.groups.keys());
         for (status, what) in ready.lost {
             running.note_lost(status, &what);
         }
@@ -418,12 +418,12 @@ impl Running {
 
     /// Runs `step` with the caller's effects in place.
     fn with(&mut self, now: Timestamp, effects: &mut Vec<Effect>, step: impl FnOnce(&mut Self)) {
-        self.shared.now = self.shared.now.max(now);
+        self.context.now = self.context.now.max(now);
         let before: usize = effects.len();
-        std::mem::swap(&mut self.shared.effects, effects);
+        std::mem::swap(&mut self.context.effects, effects);
         step(self);
-        std::mem::swap(&mut self.shared.effects, effects);
-        self.shared.latency.begun(&effects[before..], self.shared.now);
+        std::mem::swap(&mut self.context.effects, effects);
+        self.context.latency.begun(&effects[before..], self.context.now);
     }
 
     fn event(&mut self, event: Event) {
@@ -440,9 +440,9 @@ impl Running {
             return;
         };
         // First, so that a disk never serves of which nobody knows how much room it has.
-        let space = self.shared.space_status();
-        self.shared.report(Report::Space(space));
-        self.shared.report(Report::Recovered(summary));
+        let space = self.context.space_status();
+        self.context.report(Report::Space(space));
+        self.context.report(Report::Recovered(summary));
         for event in early {
             self.take(event);
         }
@@ -453,19 +453,19 @@ impl Running {
             Event::Tick if self.opening.is_some() => {}
             Event::Tick => self.tick(),
             Event::Peer { from, messages } => {
-                self.shared
+                self.context
                     .note_frame(from, messages.iter().map(PeerMessage::payload_bytes).sum());
                 for message in messages {
                     self.peer_message(from, message);
                 }
             }
-            Event::PeerSlow(disk) => self.shared.note_congestion(disk, true),
+            Event::PeerSlow(disk) => self.context.note_congestion(disk, true),
             Event::PeerUp(disk) => self.peer_up(disk),
             Event::PeerDown(disk) => self.peer_down(disk),
             Event::PeerDrained { to, bytes } => {
-                self.shared
+                self.context
                     .links
-                    .drained(to, bytes, self.shared.config.limits.link_bytes_max);
+                    .drained(to, bytes, self.context.config.limits.link_bytes_max);
             }
             Event::Written { io, result } => self.written(io, result),
             Event::Read { io, result } => self.read(io, result),
@@ -477,14 +477,14 @@ impl Running {
                 client,
             } => {
                 self.devices.insert(device, spec.group);
-                let shared = &self.shared;
+                let context = &self.context;
                 let gateway = self
                     .gateways
                     .entry(spec.group)
-                    .or_insert_with(|| Gateway::new(spec, shared));
-                gateway.open(&mut self.shared, device, info, cipher, client);
+                    .or_insert_with(|| Gateway::new(spec, context));
+                gateway.open(&mut self.context, device, info, cipher, client);
                 if let Some(group) = self.groups.get(&gateway.spec.group) {
-                    gateway.leader_changed(&mut self.shared, group.leader());
+                    gateway.leader_changed(&mut self.context, group.leader());
                 }
             }
             Event::CloseDevice(device) => {
@@ -492,18 +492,18 @@ impl Running {
                     return;
                 };
                 if let Some(gateway) = self.gateways.get_mut(&group) {
-                    gateway.close(&mut self.shared, device);
+                    gateway.close(&mut self.context, device);
                 }
             }
             Event::Device { device, tag, op } => {
                 let gateway = self.devices.get(&device).and_then(|group| self.gateways.get_mut(group));
                 match gateway {
                     Some(gateway) => {
-                        gateway.submit(&mut self.shared, self.groups.get(&gateway.spec.group), device, tag, op);
+                        gateway.submit(&mut self.context, self.groups.get(&gateway.spec.group), device, tag, op);
                     }
                     None => {
                         let result = Err(cairn_api::block::BlockError::ShuttingDown);
-                        self.shared.effects.push(Effect::DeviceReply { device, tag, result });
+                        self.context.effects.push(Effect::DeviceReply { device, tag, result });
                     }
                 }
             }
@@ -517,13 +517,13 @@ impl Running {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
                     return match wire.group {
                         DISKS => self.take_beat(from, &wire),
-                        RECEIPTS => self.shared.take_receipt(from, &wire),
-                        GRANTS => self.shared.take_grant(from, &wire),
+                        RECEIPTS => self.context.take_receipt(from, &wire),
+                        GRANTS => self.context.take_grant(from, &wire),
                         _ => self.call_to_lost(&wire),
                     };
                 };
                 self.dirty.insert(wire.group);
-                group.step(&mut self.shared, from, wire);
+                group.step(&mut self.context, from, wire);
             }
             PeerMessage::Request(request) => {
                 let origin = Origin::Peer(from, request.request);
@@ -531,36 +531,36 @@ impl Running {
             }
             PeerMessage::Reply(reply) => self.reply(reply),
             PeerMessage::RepairRequest(request) => match self.groups.get(&request.group) {
-                Some(group) => group.answer_repair(&mut self.shared, from, request),
-                None => self.shared.refuse_repair(from, &request, RepairRefusal::Absent),
+                Some(group) => group.answer_repair(&mut self.context, from, request),
+                None => self.context.refuse_repair(from, &request, RepairRefusal::Absent),
             },
-            PeerMessage::RepairReply(reply) => self.shared.repair_reply(from, reply),
+            PeerMessage::RepairReply(reply) => self.context.repair_reply(from, reply),
             PeerMessage::CatchUpOffer(offer) => {
                 let number = offer.group;
-                self.for_peer(number, |group, shared| {
-                    group.wake(shared);
-                    group.offered(shared, from, offer);
+                self.for_peer(number, |group, context| {
+                    group.wake(context);
+                    group.offered(context, from, offer);
                 });
                 if let Some(offer) = self.groups.get_mut(&number).and_then(Group::take_renewal) {
                     self.renew(from, offer);
                 }
             }
             PeerMessage::CatchUpRequest(request) => {
-                self.for_peer(request.group, |group, shared| {
-                    group.catch_up_request(shared, from, request);
+                self.for_peer(request.group, |group, context| {
+                    group.catch_up_request(context, from, request);
                 });
             }
             PeerMessage::CatchUpReply(reply) => {
-                self.for_peer(reply.group, |group, shared| group.catch_up_reply(shared, from, reply));
+                self.for_peer(reply.group, |group, context| group.catch_up_reply(context, from, reply));
             }
         }
     }
 
     /// Hands a peer's message to a group, if it is here.
-    fn for_peer(&mut self, number: GroupId, act: impl FnOnce(&mut Group, &mut Shared)) {
+    fn for_peer(&mut self, number: GroupId, act: impl FnOnce(&mut Group, &mut DiskContext)) {
         if let Some(group) = self.groups.get_mut(&number) {
             self.dirty.insert(number);
-            act(group, &mut self.shared);
+            act(group, &mut self.context);
         }
     }
 
@@ -568,18 +568,18 @@ impl Running {
         match self.groups.get_mut(&request.group) {
             Some(group) => {
                 self.dirty.insert(request.group);
-                group.tell_members(&mut self.shared, origin, request.revision);
-                group.request(&mut self.shared, origin, request.op);
+                group.tell_members(&mut self.context, origin, request.revision);
+                group.request(&mut self.context, origin, request.op);
             }
             None => self
-                .shared
+                .context
                 .reply(request.group, origin, GatewayResult::NotLeader { leader: None }),
         }
     }
 
     fn reply(&mut self, reply: GatewayReply) {
         if let Some(gateway) = self.gateways.get_mut(&reply.group) {
-            gateway.on_reply(&mut self.shared, reply);
+            gateway.on_reply(&mut self.context, reply);
         }
     }
 
@@ -594,17 +594,17 @@ impl Running {
             assert!(
                 messages < LOCAL_MESSAGES_MAX,
                 "the gateways and groups of disk {} answer each other for ever",
-                self.shared.config.disk
+                self.context.config.disk
             );
-            if let Some(request) = self.shared.local_requests.pop_front() {
+            if let Some(request) = self.context.local_requests.pop_front() {
                 self.request(Origin::Local(request.request), request);
-            } else if let Some(reply) = self.shared.local_replies.pop_front() {
+            } else if let Some(reply) = self.context.local_replies.pop_front() {
                 self.reply(reply);
-            } else if let Some(read) = self.shared.map_reads.pop_front() {
+            } else if let Some(read) = self.context.map_reads.pop_front() {
                 self.read_map(read);
-            } else if let Some(read) = self.shared.next_background_read() {
+            } else if let Some(read) = self.context.next_background_read() {
                 self.read_map(read);
-            } else if let Some(ended) = self.shared.repairs.take_ended() {
+            } else if let Some(ended) = self.context.repairs.take_ended() {
                 self.repair_ended(ended);
             } else {
                 return;
@@ -614,42 +614,42 @@ impl Running {
 
     fn tick(&mut self) {
         // Never more than one tick at a time: an election clock that runs fast would break leases.
-        let is_due: bool = self.shared.now >= self.next_tick;
+        let is_due: bool = self.context.now >= self.next_tick;
         if is_due {
-            self.next_tick = self.shared.now.after(self.shared.config.timing.tick);
-            self.shared.latency.tick(self.shared.now);
-            self.stalls.tick(&mut self.shared, &self.gateways);
+            self.next_tick = self.context.now.after(self.context.config.timing.tick);
+            self.context.latency.tick(self.context.now);
+            self.stalls.tick(&mut self.context, &self.gateways);
             self.tick_groups();
             self.continue_hand_over();
             self.tick_lost();
             self.tick_links();
-            self.shared.tick_repairs();
-            self.shared
+            self.context.tick_repairs();
+            self.context
                 .tick_quarantine(|| self.groups.values().all(|group| group.membership().voters.len() > 1));
-            self.scrub.superblocks.tick(&mut self.shared);
+            self.scrub.superblocks.tick(&mut self.context);
             let groups = &self.groups;
-            self.shared
+            self.context
                 .catch_up
                 .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
-            self.shared.log.vouch();
-            let is_bulk_only: bool = !self.shared.ledger.writers.has_database();
-            self.shared
+            self.context.log.vouch();
+            let is_bulk_only: bool = !self.context.ledger.writers.has_database();
+            self.context
                 .log
-                .fit_frames_to(self.shared.latency.efficient_write_bytes() * u64::from(is_bulk_only));
-            self.space.tick(&mut self.shared);
-            self.shared.ledger.writers.tick(self.shared.now);
-            self.shared.ledger.waiters.tick(self.shared.now);
-            self.shared.throttle.tick(self.shared.now);
-            self.shared.expire_background_reads();
+                .fit_frames_to(self.context.latency.efficient_write_bytes() * u64::from(is_bulk_only));
+            self.space.tick(&mut self.context);
+            self.context.ledger.writers.tick(self.context.now);
+            self.context.ledger.waiters.tick(self.context.now);
+            self.context.throttle.tick(self.context.now);
+            self.context.expire_background_reads();
         }
-        for number in self.shared.catch_up.take_due(self.shared.now) {
+        for number in self.context.catch_up.take_due(self.context.now) {
             self.for_peer(number, Group::resume_catch_up);
         }
-        let waiting = std::mem::take(&mut self.shared.waiting_gateways);
+        let waiting = std::mem::take(&mut self.context.waiting_gateways);
         let mut tick = |gateway: &mut Gateway| {
-            gateway.tick(&mut self.shared);
+            gateway.tick(&mut self.context);
             if gateway.is_waiting() {
-                self.shared.waiting_gateways.insert(gateway.spec.group);
+                self.context.waiting_gateways.insert(gateway.spec.group);
             }
         };
         if is_due {
@@ -662,102 +662,102 @@ impl Running {
     }
 
     fn written(&mut self, io: IoId, result: Result<(), DiskFault>) {
-        self.shared.latency.ended(true, io, self.shared.now);
+        self.context.latency.ended(true, io, self.context.now);
         if let Err(fault) = result
-            && !mutated!(self.shared.seeded, FailedFlushTrusted)
+            && !mutated!(self.context.seeded, FailedFlushTrusted)
         {
             // What the media holds now is unknown. A second flush that succeeds would prove nothing.
-            self.shared
+            self.context
                 .report(Report::DiskFailed(format!("a durable write failed: {fault}")));
             return;
         }
-        if self.shared.healed(io) || self.anchors.written(io) {
+        if self.context.healed(io) || self.anchors.written(io) {
             return;
         }
         let mut replicas = Replicas {
             groups: &mut self.groups,
             dropped: &self.dropped,
         };
-        if self.checkpoints.written(&mut self.shared, &mut replicas, io)
-            || self.collector.written(&mut self.shared, &mut self.groups, io)
+        if self.checkpoints.written(&mut self.context, &mut replicas, io)
+            || self.collector.written(&mut self.context, &mut self.groups, io)
         {
             return;
         }
         let Some(writing) = self.writing.remove(&io) else {
-            if !self.growth.written(&mut self.shared, &mut self.scrub.superblocks, io) {
-                self.scrub.superblocks.written(&mut self.shared, io);
+            if !self.growth.written(&mut self.context, &mut self.scrub.superblocks, io) {
+                self.scrub.superblocks.written(&mut self.context, io);
             }
             return;
         };
-        self.shared.measured(Stage::Disk, writing.since);
-        let Some(records) = self.shared.log.completed(io) else {
+        self.context.measured(Stage::Disk, writing.since);
+        let Some(records) = self.context.log.completed(io) else {
             return;
         };
         self.opened();
         for (number, ticket) in records {
             if let Some(group) = self.groups.get_mut(&number) {
-                group.durable(&mut self.shared, ticket);
+                group.durable(&mut self.context, ticket);
                 self.dirty.insert(number);
             }
             let up_to = (number, Ticket(0))..=(number, ticket);
             while let Some(due) = self.durable_commands.range(up_to.clone()).next().map(|(due, _)| *due) {
                 for id in self.durable_commands.remove(&due).unwrap_or_default() {
-                    self.shared.end_command(id, Ok(CommandReply::Done));
+                    self.context.end_command(id, Ok(CommandReply::Done));
                 }
             }
         }
     }
 
     fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
-        self.shared.latency.ended(false, io, self.shared.now);
-        self.shared.read_ended_on_disk(io);
-        let Some(purpose) = self.shared.reads.remove(io.0) else {
+        self.context.latency.ended(false, io, self.context.now);
+        self.context.read_ended_on_disk(io);
+        let Some(purpose) = self.context.reads.remove(io.0) else {
             return;
         };
-        let shared = &mut self.shared;
+        let context = &mut self.context;
         if let ReadPurpose::Direct { group, request } = purpose
             && let Some(gateway) = self.gateways.get_mut(&group)
         {
-            return gateway.end_direct_read(shared, request, result.ok());
+            return gateway.end_direct_read(context, request, result.ok());
         }
         if let ReadPurpose::DirectRun { group, request, run } = purpose
             && let Some(gateway) = self.gateways.get_mut(&group)
         {
-            return gateway.end_direct_run(shared, request, run, result.ok());
+            return gateway.end_direct_run(context, request, run, result.ok());
         }
         if let ReadPurpose::Scrub { serial, .. } = purpose {
             return self.scrub_read(serial, &result);
         }
         if let ReadPurpose::Collect(read) = purpose {
-            return self.collector.read(shared, &mut self.groups, read, result);
+            return self.collector.read(context, &mut self.groups, read, result);
         }
         if let ReadPurpose::WriteBack { write } = purpose {
-            return shared.read_back(write, &result);
+            return context.read_back(write, &result);
         }
         if let ReadPurpose::DiscardedPages { serial } = purpose {
-            return shared.discarded_read(serial, result);
+            return context.discarded_read(serial, result);
         }
         if let ReadPurpose::DeviceEnd = purpose {
-            return self.growth.read(shared, &mut self.scrub.superblocks, &result);
+            return self.growth.read(context, &mut self.scrub.superblocks, &result);
         }
         let Some(number) = purpose.group() else {
-            return self.scrub.superblocks.read(shared, &result);
+            return self.scrub.superblocks.read(context, &result);
         };
         let Some(group) = self.groups.get_mut(&number) else {
             return;
         };
         if let ReadPurpose::Lookup { lookup, request } = purpose
             && let Some(gateway) = self.gateways.get_mut(&number)
-            && gateway.continue_direct_read(shared, group, request, lookup, result.as_deref().ok())
+            && gateway.continue_direct_read(context, group, request, lookup, result.as_deref().ok())
         {
-            shared.pager.pages_read += 1;
+            context.pager.pages_read += 1;
             return;
         }
         self.group_read(number, purpose, result);
     }
 
     fn group_read(&mut self, number: GroupId, purpose: ReadPurpose, result: Result<bytes::Bytes, DiskFault>) {
-        let shared: &mut Shared = &mut self.shared;
+        let context: &mut DiskContext = &mut self.context;
         let Some(group) = self.groups.get_mut(&number) else {
             return;
         };
@@ -778,26 +778,26 @@ impl Running {
                 lookup: Lookup { page, .. },
                 ..
             } => {
-                if let Err(what) = group.page_read(shared, page, result) {
+                if let Err(what) = group.page_read(context, page, result) {
                     self.lose(number, &what);
                 }
             }
             ReadPurpose::BlockRead { read, places, .. } => {
-                for (piece, loss) in group.block_read(shared, read, places, &result) {
+                for (piece, loss) in group.block_read(context, read, places, &result) {
                     self.find_lost(&loss, number, read, piece);
                 }
             }
-            ReadPurpose::Fetch { fetch, frame, .. } => group.fetch_read(shared, fetch, frame, result),
-            ReadPurpose::JointFetch { fetch, frames, .. } => group.joint_fetch_read(shared, fetch, &frames, &result),
+            ReadPurpose::Fetch { fetch, frame, .. } => group.fetch_read(context, fetch, frame, result),
+            ReadPurpose::JointFetch { fetch, frames, .. } => group.joint_fetch_read(context, fetch, &frames, &result),
             ReadPurpose::Outbox {
                 to, serial, entries, ..
-            } => group.outbox_read(shared, to, serial, &entries, &result),
-            ReadPurpose::CatchUp { serial, rows, .. } => group.catch_up_read(shared, serial, &rows, &result),
-            ReadPurpose::External { index, .. } => group.external_read(shared, index, result),
-            ReadPurpose::Uncommitted { serial, index, .. } => group.uncommitted_read(shared, serial, index, result),
-            ReadPurpose::RepairProbe { job, place, .. } => shared.probed(job, place, result),
-            ReadPurpose::RepairServe { answer, places, .. } => shared.served(answer, places, &result),
-            ReadPurpose::RepairSearch { search, frame, .. } => shared.searched(search, frame, result),
+            } => group.outbox_read(context, to, serial, &entries, &result),
+            ReadPurpose::CatchUp { serial, rows, .. } => group.catch_up_read(context, serial, &rows, &result),
+            ReadPurpose::External { index, .. } => group.external_read(context, index, result),
+            ReadPurpose::Uncommitted { serial, index, .. } => group.uncommitted_read(context, serial, index, result),
+            ReadPurpose::RepairProbe { job, place, .. } => context.probed(job, place, result),
+            ReadPurpose::RepairServe { answer, places, .. } => context.served(answer, places, &result),
+            ReadPurpose::RepairSearch { search, frame, .. } => context.searched(search, frame, result),
         }
     }
 
@@ -805,31 +805,31 @@ impl Running {
     fn read_map(&mut self, read: MapRead) {
         let Some(group) = self.groups.get(&read.group) else {
             let nobody = GatewayResult::NotLeader { leader: None };
-            return self.shared.reply(read.group, read.origin, nobody);
+            return self.context.reply(read.group, read.origin, nobody);
         };
         let shown = group.shown(&self.groups, read.query);
-        self.for_peer(read.group, |group, shared| group.answer_with(shared, read, shown));
+        self.for_peer(read.group, |group, context| group.answer_with(context, read, shown));
     }
 
     /// Does again what has waited for leaves of maps, and drives the groups that have.
     fn retry(&mut self) {
-        if self.shared.postponed.len() == 0 && !self.shared.pager.is_any_waiting() {
+        if self.context.postponed.len() == 0 && !self.context.pager.is_any_waiting() {
             return;
         }
-        self.shared.request_postponed(&self.groups, false);
-        for again in self.shared.postponed.take_active() {
+        self.context.request_postponed(&self.groups, false);
+        for again in self.context.postponed.take_active() {
             match again {
                 Postponed::Read(read) => self.read_map(read),
                 Postponed::Peer(from, message) => self.peer_message(from, message),
                 Postponed::Request(origin, group, op) => {
-                    self.for_peer(group, |group, shared| group.request(shared, origin, op));
+                    self.for_peer(group, |group, context| group.request(context, origin, op));
                 }
-                Postponed::Stream(group, to) => self.for_peer(group, |group, shared| group.resume_stream(shared, to)),
+                Postponed::Stream(group, to) => self.for_peer(group, |group, context| group.resume_stream(context, to)),
                 Postponed::Command(id, command) => self.command(id, command),
             }
         }
-        self.shared.request_postponed(&self.groups, true);
-        self.dirty.extend(self.shared.pager.take_waiting());
+        self.context.request_postponed(&self.groups, true);
+        self.dirty.extend(self.context.pager.take_waiting());
     }
 
     /// Drives every group that changed.
@@ -837,10 +837,10 @@ impl Running {
         let is_serving: bool = self.opening.is_none() && !self.scrub.is_winding_down();
         if is_serving {
             self.retry();
-            while let Some(number) = self.shared.throttle.take_due(self.shared.now) {
+            while let Some(number) = self.context.throttle.take_due(self.context.now) {
                 self.for_peer(number, Group::resume_catch_up);
             }
-            if let Some(number) = self.reverter.step(&mut self.shared, &mut self.groups) {
+            if let Some(number) = self.reverter.step(&mut self.context, &mut self.groups) {
                 self.dirty.insert(number);
             }
         }
@@ -848,9 +848,9 @@ impl Running {
             self.exchange();
             if !self.flattener.is_idle() && self.dirty.is_empty() && is_serving {
                 self.dirty
-                    .extend(self.flattener.step(&mut self.shared, &mut self.groups));
+                    .extend(self.flattener.step(&mut self.context, &mut self.groups));
             }
-            if self.dirty.is_empty() && self.shared.links.is_any_contended() {
+            if self.dirty.is_empty() && self.context.links.is_any_contended() {
                 self.give_turns();
             }
             if self.dirty.is_empty() {
@@ -859,20 +859,20 @@ impl Running {
             self.dirty.begin_round();
             while let Some(number) = self.dirty.next_due() {
                 if let Some(group) = self.groups.get_mut(&number) {
-                    group.drive(&mut self.shared);
+                    group.drive(&mut self.context);
                     self.merger.note(number, group);
-                    self.flattener.note(&self.shared, number, group);
-                    self.reverter.note(&self.shared, number, group);
+                    self.flattener.note(&self.context, number, group);
+                    self.reverter.note(&self.context, number, group);
                     if group.take_members_changed()
                         && let Some(gateway) = self.gateways.get_mut(&number)
                     {
                         let members = group.membership();
-                        gateway.update_members(&mut self.shared, members.revision, &members.voters);
+                        gateway.update_members(&mut self.context, members.revision, &members.voters);
                     }
                     if group.take_leader_changed()
                         && let Some(gateway) = self.gateways.get_mut(&number)
                     {
-                        gateway.leader_changed(&mut self.shared, group.leader());
+                        gateway.leader_changed(&mut self.context, group.leader());
                     }
                 }
             }
@@ -882,34 +882,34 @@ impl Running {
     /// Maintains the disk, then composes frames: group commit.
     fn settle(&mut self) {
         if self.opening.is_none() {
-            self.merger.step(&mut self.shared, &mut self.groups);
+            self.merger.step(&mut self.context, &mut self.groups);
             let mut replicas = Replicas {
                 groups: &mut self.groups,
                 dropped: &self.dropped,
             };
             self.checkpoints
-                .step(&mut self.shared, &mut replicas, self.lost.is_empty());
-            self.collector.step(&mut self.shared, &mut self.groups);
-            self.shared.release_dead(|blocks| self.collector.forget_blocks(blocks));
-            self.scrub.step(&mut self.shared, &self.groups, self.lost.len());
-            self.verifier.step(&mut self.shared, &self.groups);
-            self.lost_review.step(&mut self.shared, &self.groups);
-            self.shared.request_postponed(&self.groups, false);
-            self.shared.read_discarded();
+                .step(&mut self.context, &mut replicas, self.lost.is_empty());
+            self.collector.step(&mut self.context, &mut self.groups);
+            self.context.release_dead(|blocks| self.collector.forget_blocks(blocks));
+            self.scrub.step(&mut self.context, &self.groups, self.lost.len());
+            self.verifier.step(&mut self.context, &self.groups);
+            self.lost_review.step(&mut self.context, &self.groups);
+            self.context.request_postponed(&self.groups, false);
+            self.context.read_discarded();
         }
         // Last, so that what somebody waits for was looked at.
-        self.shared.pager.evict_excess(&mut self.groups, Group::map_mut);
+        self.context.pager.evict_excess(&mut self.groups, Group::map_mut);
         self.compose();
-        self.shared.write_heals();
+        self.context.write_heals();
     }
 
     fn compose(&mut self) {
-        if !self.shared.log.has_queued() || !self.anchors.secure(&mut self.shared) {
+        if !self.context.log.has_queued() || !self.anchors.secure(&mut self.context) {
             return;
         }
-        let since = *self.shared.queued_since.get_or_insert(self.shared.now);
+        let since = *self.context.queued_since.get_or_insert(self.context.now);
         let mut writes: Vec<LogWrite> = Vec::new();
-        let Shared { log, io, .. } = &mut self.shared;
+        let DiskContext { log, io, .. } = &mut self.context;
         log.compose(&mut || io.next(), &mut writes);
         let is_any_composed = !writes.is_empty();
         for write in writes {
@@ -935,37 +935,42 @@ impl Running {
                     group.portion_placed(portion.ticket, portion.payload_block);
                 }
             }
-            self.writing.insert(write.io, Writing { since: self.shared.now });
-            self.shared.measured(Stage::Queue, since);
-            self.shared.effects.push(Effect::Write {
+            self.writing.insert(
+                write.io,
+                Writing {
+                    since: self.context.now,
+                },
+            );
+            self.context.measured(Stage::Queue, since);
+            self.context.effects.push(Effect::Write {
                 io: write.io,
                 offset: write.offset,
                 buffers: write.buffers,
             });
         }
-        if !self.shared.log.is_open() && self.shared.log.in_flight() == 0 {
+        if !self.context.log.is_open() && self.context.log.in_flight() == 0 {
             // Nothing that recovery read may be relied on before that frame is durable, and it never will be.
             let reason = "the disk has no room left for the frame that opens its log: format a larger one".to_owned();
-            self.shared.report(Report::DiskFailed(reason));
+            self.context.report(Report::DiskFailed(reason));
         }
         if is_any_composed {
             // What is left was not the oldest: its wait is counted from here, at most one frame's time too late.
-            self.shared.queued_since = self.shared.log.has_queued().then_some(self.shared.now);
+            self.context.queued_since = self.context.log.has_queued().then_some(self.context.now);
         }
     }
 
     fn load(&self) -> Load {
         let mut load = Load {
-            log_bytes: self.shared.log.queued_bytes(),
+            log_bytes: self.context.log.queued_bytes(),
             frames: self.writing.len(),
-            reads: self.shared.reads.len()
-                + self.shared.reading.waiting()
-                + self.shared.background.waiting()
-                + self.shared.postponed.len(),
-            link_bytes: self.shared.links.queued_bytes_in_all(),
-            window_bytes: self.shared.links.appended_bytes_in_all() + self.shared.retained_bytes,
+            reads: self.context.reads.len()
+                + self.context.reading.waiting()
+                + self.context.background.waiting()
+                + self.context.postponed.len(),
+            link_bytes: self.context.links.queued_bytes_in_all(),
+            window_bytes: self.context.links.appended_bytes_in_all() + self.context.retained_bytes,
             operations: self.gateways.values().map(Gateway::operations).sum(),
-            write_backs: self.shared.repairs.write_backs(),
+            write_backs: self.context.repairs.write_backs(),
             ..Load::default()
         };
         for group in self.groups.values() {

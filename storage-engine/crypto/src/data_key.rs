@@ -20,7 +20,7 @@ pub struct DataKey(Box<Zeroizing<[u8; DATA_KEY_BYTES]>>);
 
 impl DataKey {
     /// Draws a key: `fill` fills what it is given with random bytes, or says why it cannot.
-    pub fn draw<E: From<WeakKey>>(fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Self, E> {
+    pub fn generate<E: From<WeakKey>>(fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Self, E> {
         let mut bytes = Zeroizing::new([0; DATA_KEY_BYTES]);
         fill(&mut *bytes)?;
         Ok(Self::from_bytes(&bytes)?)
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn equal_halves_are_refused_however_the_key_comes() {
         assert_eq!(DataKey::from_bytes(&[7; DATA_KEY_BYTES]).err(), Some(WeakKey));
-        let stuck = DataKey::draw::<WeakKey>(|bytes| {
+        let stuck = DataKey::generate::<WeakKey>(|bytes| {
             bytes.fill(0);
             Ok(())
         });

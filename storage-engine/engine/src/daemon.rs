@@ -36,11 +36,11 @@ use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 use crate::{certificate, limits};
 
 /// How long leaderships may take to move away before the engine stops all the same.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(5);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the disks' threads may take to end.
-const STOP_PATIENCE: Duration = Duration::from_secs(6);
+const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the catalogue may take to reach the media.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between two looks for the address to listen on.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(500);
@@ -512,7 +512,7 @@ async fn drain(engine: &Arc<Engine>) {
         .into_iter()
         .map(|(disk, thread)| {
             spawn_boxed(async move {
-                let handing = ask(&thread, CoreCommand::HandOver, HAND_OVER_PATIENCE);
+                let handing = ask(&thread, CoreCommand::HandOver, HAND_OVER_TIMEOUT);
                 if let (Err(error), ()) = tokio::join!(handing, scrub::before_stop(&thread)) {
                     tracing::warn!(%disk, %error, "leaderships were not all handed over");
                 }
@@ -531,10 +531,10 @@ async fn finish(engine: &Arc<Engine>) {
         thread.stop();
     }
     let joined = tokio::task::spawn_blocking(move || threads.iter().for_each(|(_, thread)| thread.join()));
-    if tokio::time::timeout(STOP_PATIENCE, joined).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, joined).await.is_err() {
         tracing::warn!("the disks' threads did not end in time");
     }
-    if tokio::time::timeout(FLUSH_PATIENCE, engine.meta.stop()).await.is_err() {
+    if tokio::time::timeout(FLUSH_TIMEOUT, engine.meta.stop()).await.is_err() {
         tracing::warn!("the catalogue was not flushed in time; it is brought up from the log at the next start");
     }
     crate::peers::traffic::save(engine).await;

@@ -45,7 +45,7 @@ const HOT_BLOCKS: u64 = 24;
 /// Connecting, and bytes of a message that has begun, may take so long.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that has waited so long for an answer drops its connection and tries another: longer than any failover.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause before connecting again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(60);
 /// The pause after a write that was refused because another engine holds the volume.
@@ -214,7 +214,7 @@ impl Client {
             }
             let is_unwanted = self.engine() != Some(session.engine) || self.volume().drops() != self.dropped;
             let oldest = session.flights.values().map(|flight| flight.sent).min();
-            if is_unwanted || oldest.is_some_and(|sent| sent.elapsed() > PATIENCE) {
+            if is_unwanted || oldest.is_some_and(|sent| sent.elapsed() > REPLY_TIMEOUT) {
                 return End::Gone;
             }
             while !is_leaving && session.may_send() {

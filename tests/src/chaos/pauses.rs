@@ -16,7 +16,7 @@ use crate::{Binaries, Cluster, ClusterOptions, Engine};
 const VOLUMES: [&str; 3] = ["v0", "v1", "v2"];
 /// A fault lasts up to so long, and so does the calm behind it.
 const LASTING_MS: u64 = 8000;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Engines are killed, restarted and stopped: one, two or all at once. `tell` is given a line of progress each minute.
 pub fn run(binaries: &Binaries, prometheus: &Path, seed: u64, time: Duration, tell: impl Fn(&str)) -> Result<()> {
@@ -40,7 +40,7 @@ pub fn run(binaries: &Binaries, prometheus: &Path, seed: u64, time: Duration, te
         hit.iter_mut().try_for_each(|engine| match kind {
             0 => engine.pause(),
             1 => engine.kill(),
-            _ => engine.terminate(PATIENCE).map(drop),
+            _ => engine.terminate(TIMEOUT).map(drop),
         })?;
         sleep(Duration::from_millis(rng.below(LASTING_MS)));
         hit.iter()
@@ -48,7 +48,7 @@ pub fn run(binaries: &Binaries, prometheus: &Path, seed: u64, time: Duration, te
             .try_for_each(|engine| engine.resume())?;
         cluster.start_engines().and_then(|()| cluster.wait_ready())?;
         for name in VOLUMES {
-            crate::wait::until("a volume is written", PATIENCE, || {
+            crate::wait::until("a volume is written", TIMEOUT, || {
                 let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), name)?;
                 (0..20).try_for_each(|block| client.write(block << 12, &[1; 4096]))?;
                 client.disconnect()

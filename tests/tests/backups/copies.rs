@@ -9,7 +9,7 @@ use cairn_tests::s3::Server;
 use cairn_tests::{ClusterOptions, Tool, wait};
 use serde_json::Value;
 
-use crate::sites::{Load, OUTAGE, PATIENCE, Site, Worker, with_sites};
+use crate::sites::{Load, OUTAGE, Site, TIMEOUT, Worker, with_sites};
 use crate::user::{MIB, alone, files, json, listed, noisy, read, refused};
 
 fn now_s() -> Result<u64> {
@@ -27,7 +27,7 @@ fn stored_bytes(server: &Server) -> u64 {
 /// Waits for a round of a later instant, and returns the greatest age that the copy has had meanwhile.
 fn await_round(standby: &Site<'_>) -> Result<u64> {
     let (begun, mut age_s): (u64, u64) = (now_s()?, 0);
-    wait::until("a round arrives", PATIENCE, || {
+    wait::until("a round arrives", TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(500));
         let metrics: String = std::fs::read_to_string(standby.cluster.dir().join("copy.prom"))?;
         let value: Option<&str> = metrics
@@ -75,7 +75,7 @@ fn workers_keep_up_through_a_slow_and_a_lost_bucket() -> Result<()> {
         let acknowledged: u64 = load.stop();
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
-        wait::until("all is there", PATIENCE, || {
+        wait::until("all is there", TIMEOUT, || {
             ensure!(west.last()? == acknowledged);
             Ok(())
         })
@@ -123,7 +123,7 @@ fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<
             "the former primary was fenced before the promotion ended: {}",
             load.has_failed()
         );
-        wait::until("its client is fenced", PATIENCE, || {
+        wait::until("its client is fenced", TIMEOUT, || {
             load.has_failed().then_some(()).context("it writes")
         })?;
         ensure!(east.cluster.run(&["status"])?.stdout.contains(" fenced: "));

@@ -18,7 +18,7 @@ use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolum
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
 use crate::user::{MIB, alone, files, json, listed, noisy, read};
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
 
 fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
@@ -45,7 +45,7 @@ fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
 }
 
 fn await_no_hold(cluster: &Cluster) -> Result<()> {
-    wait::until("nothing is held", PATIENCE, || {
+    wait::until("nothing is held", TIMEOUT, || {
         files(&cluster.dir().join("nas/holds"))
             .is_empty()
             .then_some(())
@@ -93,7 +93,7 @@ fn a_retry_never_backs_up_a_later_instant() -> Result<()> {
         noisy(cluster, "secret", MIB)?;
         let (_controller, runtime, client) = connect(cluster)?;
         let outcome = || {
-            wait::until("the backup ends", PATIENCE, || {
+            wait::until("the backup ends", TIMEOUT, || {
                 match runtime.block_on(client.clone().create_snapshot(backup_request())) {
                     Ok(reply) => reply
                         .into_inner()
@@ -124,7 +124,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     keys::create_encrypted(cluster, "secret", 16 * MIB)?;
     Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
     let (_controller, runtime, client) = connect(cluster)?;
-    wait::until("the backup is ready", PATIENCE, || {
+    wait::until("the backup is ready", TIMEOUT, || {
         let made = runtime
             .block_on(client.clone().create_snapshot(backup_request()))?
             .into_inner()
@@ -153,7 +153,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     // This shows only when it is read.
     fs::write(&pack, vec![0; fs::read(&pack)?.len()])?;
     ensure!(restore("broken") == Code::Ok && read(cluster, "broken").is_err());
-    wait::until("the damage is noted", PATIENCE, || {
+    wait::until("the damage is noted", TIMEOUT, || {
         (restore("broken") == Code::InvalidArgument)
             .then_some(())
             .context("it is not")

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::gate::{Gate, succeeds};
 use crate::user::{MIB, backup, files, json, listed, noisy, read, refused, restores};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Victim {
@@ -88,7 +88,7 @@ impl<'a> Scene<'a> {
 
     /// Notes what the snapshot holds that a backup has left, which is the volume's only one.
     fn note(&mut self, volume: &str, name: &str) -> Result<()> {
-        let snapshot: String = wait::until("one snapshot is left", PATIENCE, || {
+        let snapshot: String = wait::until("one snapshot is left", TIMEOUT, || {
             let all: Value = self.cluster.json(&["snapshot", "list", volume])?["snapshots"].take();
             all[0]["name"]
                 .as_str()
@@ -118,7 +118,7 @@ impl<'a> Scene<'a> {
                 pause: Duration::from_millis(10),
             };
             let load = Load::start(&self.cluster.engines[0].nbd_unix(), "data", ledger, plan)?;
-            load.goes_on(20, PATIENCE)?;
+            load.goes_on(20, TIMEOUT)?;
             let name: String = format!("{victim:?}-{step}").to_lowercase();
             let create: String = format!("create {volumes} --to s3 --name {name} --keep-existing");
             let has_step: bool = self.kill_at(&create, victim, counts, step)?;

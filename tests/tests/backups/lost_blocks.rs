@@ -7,7 +7,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
-use crate::sites::{PATIENCE, with_sites};
+use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{add_vault, alone, await_volume, backup, cairn, json, refused, typed, write};
 
 fn options() -> ClusterOptions {
@@ -117,7 +117,7 @@ fn a_refused_sleep_costs_no_later_backup_a_block_and_hinders_no_later_sleep() ->
         // Only the backup's snapshot has the losses now.
         write_marked(cluster, "v", &[3, 4])?;
         lacks(cluster, "v", &[3, 4], &[])?;
-        wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v --to vault")).map(drop)
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault")).map(drop)
     })
 }
 
@@ -154,7 +154,7 @@ fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<
         corrupt(cluster, 3)?;
         let read = || Client::connect(&cluster.engines[0].nbd_unix(), "v@s")?.read(3 * 4096, 4096);
         ensure!(read().is_err());
-        wait::until("the status tells of the loss", PATIENCE, || {
+        wait::until("the status tells of the loss", TIMEOUT, || {
             let status: String = cluster.run(&["status"])?.stdout;
             ensure!(status.contains("deleted volume v has lost blocks"), "{status}");
             Ok(())

@@ -10,7 +10,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
-use crate::sites::{PATIENCE, with_sites};
+use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{MIB, add_vault, await_volume, json, noisy, read, typed};
 
 #[test]
@@ -146,7 +146,7 @@ fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()>
         };
         ensure!(holds(cluster)? == 1);
         cluster.start_engines()?;
-        wait::until("the hold is released", PATIENCE, || {
+        wait::until("the hold is released", TIMEOUT, || {
             ensure!(holds(cluster)? == 0);
             Ok(())
         })
@@ -155,7 +155,7 @@ fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()>
 
 fn await_fences(cluster: &Cluster) -> Result<()> {
     ["data", "wal"].into_iter().try_for_each(|name| {
-        wait::until("all replicas have the fence", PATIENCE * 2, || {
+        wait::until("all replicas have the fence", TIMEOUT * 2, || {
             let volume: Value = cluster.volume(name)?;
             let mut replicas = volume["replicas"].as_array().into_iter().flatten();
             ensure!(
@@ -172,11 +172,11 @@ fn salvage_from_first(cluster: &mut Cluster, volumes: &[&str]) -> Result<()> {
     cluster.engines[1].kill()?;
     cluster.engines[2].kill()?;
     cluster.engines[0].start()?;
-    wait::until("the cluster is salvaged", PATIENCE, || {
+    wait::until("the cluster is salvaged", TIMEOUT, || {
         typed(cluster, "cluster salvage --yes")
     })?;
     for name in volumes {
-        wait::until("the volume is salvaged", PATIENCE, || {
+        wait::until("the volume is salvaged", TIMEOUT, || {
             typed(cluster, &format!("volume salvage {name} --yes"))
         })?;
     }

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::gate::Gate;
 use crate::user::{json, read};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(240);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(240);
 pub(crate) const OUTAGE: &str = "HTTP/1.1 503 Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 /// In the order in which a transaction writes them.
 const VOLUMES: [&str; 2] = ["wal", "data"];
@@ -83,7 +83,7 @@ impl Site<'_> {
         s3::as_user(self.cluster.cairn(), self.cluster.dir())
             .args(["--timeout", "90s", "-o", "json", "copy"])
             .args(words.split(' '))
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
     }
 
     pub(crate) fn ok(&self, words: &str) -> Result<Value> {
@@ -143,7 +143,7 @@ impl Site<'_> {
             clients.into_iter().try_for_each(Client::disconnect)
         });
         let load: Load = Load { state, thread };
-        wait::until("the load runs", PATIENCE, || {
+        wait::until("the load runs", TIMEOUT, || {
             (load.acknowledged() >= last + count || load.has_failed())
                 .then_some(())
                 .ok_or_else(|| anyhow!("too few"))

@@ -12,7 +12,7 @@ use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 
 use crate::gate::Gate;
-use crate::sites::{PATIENCE, Worker};
+use crate::sites::{TIMEOUT, Worker};
 use crate::user::{
     MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, refused, restores, typed, write,
 };
@@ -58,13 +58,13 @@ fn pins(request: &str) -> bool {
 
 impl Trial<'_> {
     fn insist(&self, words: &str) -> Result<()> {
-        wait::until(words, PATIENCE, || typed(self.cluster, words).map(drop))
+        wait::until(words, TIMEOUT, || typed(self.cluster, words).map(drop))
     }
 
     fn change(&mut self, round: usize) -> Result<()> {
         let block: &mut [u8] = &mut self.data[round % 512 * 4096..][..4096];
         block.fill(round.to_le_bytes()[0] | 1);
-        wait::until("it takes a write", PATIENCE, || {
+        wait::until("it takes a write", TIMEOUT, || {
             write(self.cluster, 0, "v", round as u64 % 512, block)
         })?;
         await_volume(self.cluster, "v", |volume| volume["attached_to"].is_null())
@@ -113,7 +113,7 @@ impl Trial<'_> {
     fn check(&self) -> Result<()> {
         self.insist("volume wake v")?;
         ensure!(
-            wait::until("it is read", PATIENCE, || read(self.cluster, "v,access=read"))? == self.data,
+            wait::until("it is read", TIMEOUT, || read(self.cluster, "v,access=read"))? == self.data,
             "it has other content"
         );
         Ok(())
@@ -154,7 +154,7 @@ fn whatever_is_killed_a_volume_wakes_with_its_content() -> Result<()> {
             "{rounds} sleeps and wakes, {} kills of worker, engines and store; {stayed} within the engines' steps",
             trial.kills
         );
-        wait::until("no backup is left", PATIENCE, || {
+        wait::until("no backup is left", TIMEOUT, || {
             typed(trial.cluster, COLLECT)?;
             ensure!(listed(trial.cluster, "s3")?.is_empty(), "some are");
             Ok(())
@@ -255,7 +255,7 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
         typed(cluster, "volume create v --size 1MiB --replicas 1")?;
         write(cluster, 0, "v", 0, &[7; 4096])?;
         let sleep =
-            |cluster: &Cluster| wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v --to vault"));
+            |cluster: &Cluster| wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"));
         sleep(cluster)?;
         let listed: Output = Command::new("nbdinfo")
             .args(["--list", "--no-content", &cluster.engines[0].uri("")])
@@ -270,7 +270,7 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
         sleep(cluster)?;
         let lost: usize = cluster.leader("v")?;
         cluster.engines[lost].kill()?;
-        wait::until("it wakes", PATIENCE, || typed(cluster, "volume wake v"))?;
+        wait::until("it wakes", TIMEOUT, || typed(cluster, "volume wake v"))?;
         let mut client: Client = Client::connect(&cluster.engines[(lost + 1) % 3].nbd_unix(), "v")?;
         ensure!(client.read(0, 4096)? == [7; 4096], "it has other content");
         Ok(())
@@ -326,7 +326,7 @@ fn only_a_person_starts_a_timer_on_the_backup_of_a_sleep() -> Result<()> {
         trial.insist("volume sleep v --to vault").and_then(|()| trial.check())?;
         let weekly: &str = "backup collect vault --keep-woken 7d";
         let sightings = || files(&cluster.dir().join("vault/sightings"));
-        wait::until("the timer runs", PATIENCE, || {
+        wait::until("the timer runs", TIMEOUT, || {
             typed(cluster, weekly)?;
             ensure!(sightings().len() >= 2, "it does not");
             Ok(())

@@ -9,7 +9,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
-use crate::sites::{PATIENCE, Worker, with_sites};
+use crate::sites::{TIMEOUT, Worker, with_sites};
 use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed};
 
 fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
@@ -45,7 +45,7 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
             "volume clone data half",
         ] {
             // Each is retried until its timeout. On a slow machine that can end before the first answer.
-            wait::until(words, PATIENCE, || {
+            wait::until(words, TIMEOUT, || {
                 let command: Tool = west.cluster.cairn().args(["--timeout", "2s"]);
                 refused(command.args(words.split(' ')), 5, &["in the middle of a round"])
             })?;
@@ -97,7 +97,7 @@ fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.load(10)?.stop();
         typed(east.cluster, "volume protect data --points on")?;
-        wait::until("there is a point", PATIENCE, || {
+        wait::until("there is a point", TIMEOUT, || {
             ensure!(typed(east.cluster, "volume points data")?["points"][0].is_object());
             Ok(())
         })?;
@@ -146,7 +146,7 @@ fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
         cluster.create_volume("other", MIB)?;
         typed(cluster, "volume clone v twin --wait")?;
         for words in ["volume sleep twin --to vault", "volume wake twin"].repeat(2) {
-            wait::until(words, PATIENCE, || typed(cluster, words))?;
+            wait::until(words, TIMEOUT, || typed(cluster, words))?;
         }
         typed(cluster, "volume clone v twin --wait")?;
         for words in ["volume clone other twin", "volume create twin --size 1MiB --replicas 1"] {
@@ -170,7 +170,7 @@ fn the_time_asleep_does_not_count_towards_the_next_sleep() -> Result<()> {
             cluster,
             "volume create v --size 1MiB --replicas 1 --sleep-target vault --sleep-after 15s",
         )?;
-        wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v"))?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v"))?;
         sleep(IDLE * 4 / 3);
         let woken: Instant = Instant::now();
         typed(cluster, "volume wake v")?;

@@ -9,14 +9,14 @@ use serde_json::Value;
 
 use crate::label;
 use crate::records::fail;
-use crate::sites::{PATIENCE, Worker, with_sites};
+use crate::sites::{TIMEOUT, Worker, with_sites};
 use crate::user::{MIB, add_vault, alone, backup, json, noisy, typed};
 
 const REPORT: &str = "cairn.storage/copy-report";
 
 /// Waits until these are the problems, apart from what a slow machine causes.
 fn shows(cluster: &Cluster, expected: &[&str]) -> Result<()> {
-    wait::until(&format!("the problems are {expected:?}"), PATIENCE, || {
+    wait::until(&format!("the problems are {expected:?}"), TIMEOUT, || {
         let status: Value = cluster.run(&["status", "-o", "json"])?.json()?;
         let all = status["problems"].as_array().context("no problems")?.iter();
         let ids = all.filter_map(|problem| problem["id"].as_str());

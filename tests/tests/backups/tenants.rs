@@ -12,7 +12,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
-use crate::sites::PATIENCE;
+use crate::sites::TIMEOUT;
 use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed, write};
 
 #[test]
@@ -23,7 +23,7 @@ fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()
             "tenant set shop --volumes 10 --capacity default=33MiB --iops 1100 --default-iops 100",
         )?;
         let create = |number: usize| {
-            cairn(cluster, &format!("volume create v{number} --size 1MiB --tenant shop")).timeout(PATIENCE)
+            cairn(cluster, &format!("volume create v{number} --size 1MiB --tenant shop")).timeout(TIMEOUT)
         };
         let threads = Vec::from_iter((0..100).map(|number| {
             let command = create(number);
@@ -145,7 +145,7 @@ fn a_tenant_pays_neither_for_deleted_snapshots_nor_for_the_backups_of_a_namesake
                     .is_some_and(|bytes| bytes / MIB == 1),
                 "{shop}"
             );
-            wait::until("the deleted volume's team is charged", PATIENCE, || {
+            wait::until("the deleted volume's team is charged", TIMEOUT, || {
                 let report: Value = typed(cluster, "usage --by label:team")?;
                 let row: &Value = &report["rows"][1];
                 ensure!(
@@ -228,7 +228,7 @@ fn requests_that_were_not_sampled_survive_a_restart() -> Result<()> {
             typed(cluster, "volume create v --size 1MiB --replicas 1")?;
             for requests in [10.0, 20.0] {
                 (0..10).try_for_each(|block| write(cluster, 0, "v", block, &[1; 4096]))?;
-                cluster.engines[0].terminate(PATIENCE)?;
+                cluster.engines[0].terminate(TIMEOUT)?;
                 "usage_interval_s = 1\n".clone_into(&mut cluster.engines[0].config.settings);
                 cluster.start_engines().and_then(|()| cluster.wait_ready())?;
                 usage_with(cluster, requests)?;
@@ -239,7 +239,7 @@ fn requests_that_were_not_sampled_survive_a_restart() -> Result<()> {
 }
 
 fn usage_with(cluster: &Cluster, requests: f64) -> Result<Value> {
-    wait::until("the report has all requests", PATIENCE, || {
+    wait::until("the report has all requests", TIMEOUT, || {
         let report: Value = typed(cluster, "usage")?;
         ensure!(
             report["total"]["requests"].as_f64() == Some(requests),
@@ -334,7 +334,7 @@ fn a_volume_cools_returns_and_follows_its_user_within_its_zones() -> Result<()> 
             "volume create v --size 1MiB --replicas 1 --tenant shop --zones x --cold-pool cold --cold-after 2s",
         )?;
         write(cluster, 0, "v", 0, &[7; 4096])?;
-        wait::until("its metrics name its tenant and zone", PATIENCE, || {
+        wait::until("its metrics name its tenant and zone", TIMEOUT, || {
             let told = |engine: &Engine| {
                 let page: Page = Page::fetch(engine.config.at(engine.config.metrics)).ok()?;
                 page.sum_with("cairn_volume_info", r#"class="",tenant="shop",zone="x""#)

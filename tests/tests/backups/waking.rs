@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::wait;
 
-use crate::sites::{PATIENCE, Worker};
+use crate::sites::{TIMEOUT, Worker};
 use crate::user::{MIB, add_vault, alone, cairn, files, noisy, read, refused, typed};
 
 #[test]
@@ -15,7 +15,7 @@ fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters(
     with_fresh(&alone(), |cluster| {
         let data: Vec<u8> = noisy(cluster, "v", MIB)?;
         add_vault(cluster)?;
-        wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v --to vault"))?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
         let [targets, away]: [PathBuf; 2] = ["backup-targets", "away"].map(|name| cluster.dir().join(name));
         let own: Option<PathBuf> = files(&targets).into_iter().find(|file| file.ends_with("vault.json"));
         fs::rename(own.context("no target")?, &away)?;
@@ -25,7 +25,7 @@ fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters(
         // Where a target goes that is added while no cluster answers.
         fs::rename(away, targets.join("vault.json"))?;
         let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
-        ensure!(wait::until("it wakes", PATIENCE, || read(cluster, "v"))? == data);
+        ensure!(wait::until("it wakes", TIMEOUT, || read(cluster, "v"))? == data);
         Ok(())
     })
 }

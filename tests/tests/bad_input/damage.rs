@@ -14,12 +14,12 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const BLOCK: usize = 4096;
 const MIB: u32 = 1 << 20;
 
 fn await_log(engine: &Engine, words: &str) -> Result<()> {
-    wait::until(&format!("the log says '{words}'"), PATIENCE, || {
+    wait::until(&format!("the log says '{words}'"), TIMEOUT, || {
         engine.log().contains(words).then_some(()).context("not yet")
     })
 }
@@ -53,7 +53,7 @@ fn checkpoints(engine: &Engine) -> Result<f64> {
 fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
     Client::connect(&engine.nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
     // The other two replicas may have acknowledged it.
-    wait::until("every replica has the block", PATIENCE, || {
+    wait::until("every replica has the block", TIMEOUT, || {
         let shown: Value = cluster.volume("v")?;
         let replicas: &Vec<Value> = shown["replicas"].as_array().context("no replicas")?;
         ensure!(replicas.iter().all(|replica| replica["lag"] == 0), "{shown}");
@@ -65,7 +65,7 @@ fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
     // The first of them may have begun before the block was written.
     let start: Instant = Instant::now();
     while checkpoints(engine)? < before + 2.0 {
-        ensure!(start.elapsed() < PATIENCE, "no two checkpoints were made");
+        ensure!(start.elapsed() < TIMEOUT, "no two checkpoints were made");
         client.write(0, &vec![2; MIB as usize])?;
     }
     client.disconnect()
@@ -84,7 +84,7 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
         let harmed: usize = 1;
         let before: [Vec<u64>; 2] = [replicas_of(cluster, "v")?, replicas_of(cluster, "w")?];
         write_and_checkpoint(cluster, &cluster.engines[harmed])?;
-        cluster.engines[harmed].terminate(PATIENCE)?;
+        cluster.engines[harmed].terminate(TIMEOUT)?;
         let key: Vec<u8> = [cluster.volume("v")?["volume_id"].as_u64().context("no id")?, 0, 0]
             .map(u64::to_le_bytes)
             .concat();
@@ -95,7 +95,7 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
         );
         cluster.start_engines()?;
         await_log(&cluster.engines[harmed], "a part of the map")?;
-        wait::until("the replica is rebuilt, and the other one serves", PATIENCE, || {
+        wait::until("the replica is rebuilt, and the other one serves", TIMEOUT, || {
             let (v, w) = (cluster.volume("v")?, cluster.volume("w")?);
             let rebuilt: Vec<u64> = replicas_of(cluster, "v")?;
             ensure!(
@@ -136,7 +136,7 @@ fn a_damaged_frame_header_that_a_scrub_finds_does_not_stop_the_next_start() -> R
         cluster.start_engines()?;
         cluster.wait_ready()?;
         let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(3 * BLOCK as u64, 4096);
-        ensure!(wait::until("the volume serves", PATIENCE, read)? == [3; BLOCK]);
+        ensure!(wait::until("the volume serves", TIMEOUT, read)? == [3; BLOCK]);
         Ok(())
     })
 }
@@ -189,7 +189,7 @@ fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
         std::thread::spawn(move || (1..12).try_for_each(|at: u64| client.write(at << 20, &vec![2; MIB as usize])));
     await_log(&cluster.engines[0], "is out of space")?;
     ensure!(!writer.is_finished(), "the writes do not wait");
-    wait::until("the disk's state says why", PATIENCE, || {
+    wait::until("the disk's state says why", TIMEOUT, || {
         let disks: String = cluster.json(&["disk", "list"])?.to_string();
         ensure!(disks.contains("beneath the disk is out of space"), "{disks}");
         Ok(())
@@ -202,7 +202,7 @@ fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
     cluster.start_engines()?;
     let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(u64::from(MIB), 11 * MIB);
     ensure!(
-        wait::until("the volume serves", PATIENCE, read)?
+        wait::until("the volume serves", TIMEOUT, read)?
             .iter()
             .all(|byte| *byte == 2),
         "a write is lost"

@@ -12,7 +12,7 @@ use cairn_tests::command::{Tool, system};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Engine, ports, wait};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK: usize = 4096;
 
 /// One engine with a volume of one replica that holds a known block.
@@ -34,7 +34,7 @@ fn one_engine(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
 fn still_there(cluster: &mut Cluster) -> Result<()> {
     cluster.start_engines()?;
     cluster.wait_ready()?;
-    let read = wait::until("the volume serves", PATIENCE, || {
+    let read = wait::until("the volume serves", TIMEOUT, || {
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         client.read(8192, u32::try_from(BLOCK)?)
     })?;
@@ -50,7 +50,7 @@ fn disk_of(cluster: &Cluster) -> PathBuf {
 fn refuses(engine: &mut Engine, words: &[&str]) -> Result<()> {
     let before = engine.log().len();
     engine.start()?;
-    wait::until("the engine names the problem", PATIENCE, || {
+    wait::until("the engine names the problem", TIMEOUT, || {
         let log = engine.log().get(before..).unwrap_or_default().to_owned();
         for word in words {
             ensure!(log.contains(word), "its log lacks '{word}': {log}");
@@ -58,7 +58,7 @@ fn refuses(engine: &mut Engine, words: &[&str]) -> Result<()> {
         Ok(())
     })?;
     if engine.is_running()? {
-        engine.terminate(PATIENCE)?;
+        engine.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ fn one_corrupt_copy_of_the_superblock_does_no_harm() -> Result<()> {
 #[test]
 fn a_corrupt_superblock_is_named_and_nothing_is_overwritten() -> Result<()> {
     one_engine(|cluster| {
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let disk = disk_of(cluster);
         let good = [read_at(&disk, FIRST_COPY, BLOCK)?, read_at(&disk, SECOND_COPY, BLOCK)?];
         for copy in [FIRST_COPY, SECOND_COPY] {
@@ -120,7 +120,7 @@ fn a_corrupt_superblock_is_named_and_nothing_is_overwritten() -> Result<()> {
 #[test]
 fn a_truncated_disk_is_named_and_serves_again_when_whole() -> Result<()> {
     one_engine(|cluster| {
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let disk = disk_of(cluster);
         let whole = disk.with_extension("whole");
         fs::copy(&disk, &whole)?;
@@ -182,7 +182,7 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         cairn(cluster, &format!("{add} late")).ok()?;
         cairn(cluster, "volume create w --size 1MiB --replicas 1 --pool late").ok()?;
         Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.write(0, &[7; BLOCK])?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
 
         // A device without blocks stands for an array that is not assembled, and keeps its name from other tests.
         let resized = || {
@@ -199,7 +199,7 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         File::create(&file)?;
         resized()?;
         cluster.start_engines()?;
-        wait::until("the disk is missing", PATIENCE, || {
+        wait::until("the disk is missing", TIMEOUT, || {
             let said: String = cairn(cluster, "disk list").ok()?.stdout;
             ensure!(said.contains("all have its id"), "{said}");
             Ok(())
@@ -209,7 +209,7 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         resized()?;
         let refused: String = cairn(cluster, &format!("{add} other")).run()?.stderr;
         ensure!(refused.contains("in pool 'late'"), "{refused}");
-        wait::until("its volume serves", 2 * PATIENCE, || {
+        wait::until("its volume serves", 2 * TIMEOUT, || {
             ensure!(cluster.volume("w")?["health"] == "healthy");
             Ok(())
         })?;
@@ -233,7 +233,7 @@ fn a_late_device_returns_under_another_name_although_a_second_disk_has_taken_its
             )?;
             devices.push(own);
         }
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let away: PathBuf = cluster.dir().join("away");
         fs::copy(&devices[0].file, &away)?;
         fs::copy(&devices[1].file, &devices[0].file)?;
@@ -241,7 +241,7 @@ fn a_late_device_returns_under_another_name_although_a_second_disk_has_taken_its
         devices.iter().try_for_each(|own| own.set_len(128 << 20))?;
         cluster.start_engines()?;
         let serves = |volume: &str| {
-            wait::until("the volume serves", 4 * PATIENCE, || {
+            wait::until("the volume serves", 4 * TIMEOUT, || {
                 ensure!(cluster.volume(volume)?["health"] == "healthy");
                 Ok(())
             })
@@ -267,13 +267,13 @@ fn a_partition_on_one_side_of_a_mirror_is_not_opened() -> Result<()> {
             .ok()?;
         let partition: String = format!("{}p1", member.device.display());
         cluster.json(&["disk", "add", &format!("a:{partition}")])?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let mut whole: File = OpenOptions::new().write(true).open(&member.device)?;
         whole.seek(SeekFrom::End(-8192))?;
         whole.write_all(&0xa92b_4efc_u32.to_le_bytes())?;
         whole.sync_all()?;
         cluster.start_engines()?;
-        wait::until("the disk is refused", PATIENCE, || {
+        wait::until("the disk is refused", TIMEOUT, || {
             let said: String = cluster.run(&["disk", "add", &format!("a:{partition}")])?.text();
             ensure!(said.contains("md RAID array"), "{said}");
             Ok(())
@@ -288,12 +288,12 @@ const SEGMENTS: [u64; 3] = [1 << 20, 245 << 20, 249 << 20];
 #[test]
 fn what_cannot_be_read_is_not_taken_for_the_end_of_the_log() -> Result<()> {
     one_engine(|cluster| {
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let file = disk_of(cluster);
         let disk = Loop::over(&file)?;
         cluster.engines[0].config.disks = vec![disk.device.clone()];
         still_there(cluster)?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
 
         // Two segments, of which nobody can say then whether the log goes on there; and the last alone.
         disk.set_len(SEGMENTS[1])?;
@@ -329,7 +329,7 @@ fn what_cannot_be_read_is_not_taken_for_the_end_of_the_log() -> Result<()> {
             );
         }
         still_there(cluster)?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         Ok(())
     })
 }
@@ -339,8 +339,8 @@ fn a_disk_of_another_cluster_is_refused() -> Result<()> {
     one_engine(|cluster| {
         let own = disk_of(cluster);
         one_engine(|other| {
-            cluster.engines[0].terminate(PATIENCE)?;
-            other.engines[0].terminate(PATIENCE)?;
+            cluster.engines[0].terminate(TIMEOUT)?;
+            other.engines[0].terminate(TIMEOUT)?;
             let foreign = disk_of(other);
             cluster.engines[0].config.disks = vec![foreign];
             refuses(&mut cluster.engines[0], &["belongs to cluster"])?;
@@ -394,7 +394,7 @@ fn a_disk_that_was_never_formatted_is_refused() -> Result<()> {
 #[test]
 fn formatting_a_disk_that_holds_something_needs_force() -> Result<()> {
     one_engine(|cluster| {
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let disk = disk_of(cluster).display().to_string();
         let ran = cluster.run(&["disk", "format", &disk])?;
         ensure!(ran.code == Some(6), "exit code {:?}: {}", ran.code, ran.text());

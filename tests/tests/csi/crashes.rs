@@ -24,14 +24,14 @@ const PLACES: [&str; 10] = [
     "given-back",
 ];
 /// The kubelet asks for ever. A keeper that was left half made is given up after half a minute.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks until it is done. A driver that has ended is started again, as Kubernetes does.
 fn insist(pod: &mut Pod<'_>, ask: fn(&Kubelet) -> Result<()>) -> Result<()> {
     let start = Instant::now();
     loop {
         let Err(error) = ask(pod) else { return Ok(()) };
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > TIMEOUT {
             return Err(error);
         }
         if pod.node.has_driver_ended()? {

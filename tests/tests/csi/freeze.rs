@@ -22,7 +22,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 
 const DRIVER: [&str; 2] = ["--device", "fuse"];
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The volume `data`, mounted on a node that is named as its engine.
 pub(crate) fn with_pod(
@@ -45,7 +45,7 @@ pub(crate) fn with_pod(
         let was_frozen: bool = fsfreeze("--unfreeze", &pod.path()).is_ok();
         result.with_context(|| pod.node.log())?;
         ensure!(!was_frozen, "the filesystem has stayed frozen");
-        wait::until("the pod ends", PATIENCE, || pod.stop())
+        wait::until("the pod ends", TIMEOUT, || pod.stop())
     })
 }
 
@@ -60,7 +60,7 @@ fn fsfreeze(flag: &str, path: &Path) -> Result<()> {
 fn wait_thawed(path: &Path) -> Result<()> {
     let file: PathBuf = path.join("probe");
     let writer: thread::JoinHandle<Result<()>> = thread::spawn(move || write(&file, b"thawed"));
-    wait::until("a write completes", PATIENCE, || {
+    wait::until("a write completes", TIMEOUT, || {
         writer.is_finished().then_some(()).context("still frozen")
     })?;
     writer.join().map_err(|_| anyhow!("the writer panicked"))?
@@ -81,7 +81,7 @@ fn needs_replay(cluster: &Cluster, name: &str) -> Result<bool> {
         "nbd+unix:///data@{name}?socket={}",
         cluster.engines[1].config.socket.display()
     );
-    wait::until("the snapshot is copied", PATIENCE, || {
+    wait::until("the snapshot is copied", TIMEOUT, || {
         Tool::new("qemu-img")
             .args(["convert", "-f", "raw", &uri])
             .arg(&image)
@@ -118,7 +118,7 @@ fn kill_one(cluster: &mut Cluster, node: &mut Node, rng: &mut Rng) -> Result<()>
     };
     engine.kill()?;
     engine.start()?;
-    engine.wait_ready(PATIENCE).map(drop)
+    engine.wait_ready(TIMEOUT).map(drop)
 }
 
 fn snapshots_with_kills(cluster: &mut Cluster, node: &mut Node, wanted: u64) -> Result<String> {
@@ -142,9 +142,9 @@ fn snapshots_with_kills(cluster: &mut Cluster, node: &mut Node, wanted: u64) -> 
             })?;
             kills += 1;
         }
-        wait::until("the snapshot is taken", PATIENCE, || cluster.json(&args))?;
+        wait::until("the snapshot is taken", TIMEOUT, || cluster.json(&args))?;
         usual = began.elapsed();
-        if wait::until("it is shown", PATIENCE, || is_frozen(cluster, &name))? {
+        if wait::until("it is shown", TIMEOUT, || is_frozen(cluster, &name))? {
             ensure!(
                 !needs_replay(cluster, &name)?,
                 "frozen snapshot {name} needs its journal"
@@ -187,7 +187,7 @@ fn frozen_snapshots_need_no_journal_replay_whatever_is_killed() -> Result<()> {
 /// Freezes as an engine would that then hangs.
 fn freeze(cluster: &Cluster) -> Result<Lines<BufReader<UnixStream>>> {
     let mut stream: UnixStream = UnixStream::connect(cluster.engines[0].config.socket.with_extension("freeze"))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"data\n")?;
     let mut answers: Lines<BufReader<UnixStream>> = BufReader::new(stream).lines();
     let answer: String = answers.next().context("no answer")??;
@@ -200,7 +200,7 @@ fn no_filesystem_stays_frozen_without_its_driver_or_freezer() -> Result<()> {
     with_pod("xfs", 320 << 20, |cluster, pod| {
         for (kills_driver, kills_freezer) in [(true, false), (false, true), (true, true)] {
             let (mut answers, freezer): (Lines<BufReader<UnixStream>>, u32) =
-                wait::until("it is frozen", PATIENCE, || {
+                wait::until("it is frozen", TIMEOUT, || {
                     Ok((freeze(cluster)?, pod.node.freezer("data").context("no freezer")?))
                 })?;
             if kills_driver {
@@ -248,11 +248,11 @@ fn a_class_can_require_the_freeze_and_groups_are_frozen_too() -> Result<()> {
         ensure!(!is_frozen(cluster, "a")?);
         pod.node.start_driver(&DRIVER)?;
         // That one stands for an attempt whose freeze has expired.
-        wait::until("it is taken again", PATIENCE, || take("a", "required"))?;
+        wait::until("it is taken again", TIMEOUT, || take("a", "required"))?;
         ensure!(!needs_replay(cluster, "a")?);
         cluster.create_volume("idle", 32 << 20)?;
         let mut attempts: u32 = 0;
-        wait::until("a group snapshot is frozen", PATIENCE, || {
+        wait::until("a group snapshot is frozen", TIMEOUT, || {
             attempts += 1;
             let group: serde_json::Value =
                 cluster.json(&["snapshot", "create", "data", "idle", "--name", &format!("g{attempts}")])?;

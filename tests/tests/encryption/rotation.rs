@@ -14,7 +14,7 @@ const VOLUME: &str = "v";
 const BLOCKS: u64 = 8 << 10;
 /// The engine that the load goes through, which is never killed.
 const GATEWAY: usize = 2;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn plan() -> Plan {
     Plan {
@@ -26,7 +26,7 @@ fn plan() -> Plan {
 }
 
 fn progresses(load: &Load) -> Result<()> {
-    load.goes_on(200, PATIENCE)
+    load.goes_on(200, TIMEOUT)
 }
 
 /// The master key's versions that volumes are under, with how many.
@@ -42,7 +42,7 @@ fn versions(cluster: &Cluster) -> Result<Vec<(u64, u64)>> {
 
 /// Rewraps until it is done: whoever asks while an engine is away asks again.
 fn rewrap_all(cluster: &Cluster) -> Result<()> {
-    wait::until("all keys are rewrapped", PATIENCE, || {
+    wait::until("all keys are rewrapped", TIMEOUT, || {
         cluster
             .cairn()
             .args(["volume", "rewrap", "--all", "--timeout", "5s"])
@@ -77,7 +77,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         cluster.engines[killed].kill()?;
         rewrap_all(&cluster)?;
         cluster.engines[killed].start()?;
-        cluster.engines[killed].wait_ready(PATIENCE)?;
+        cluster.engines[killed].wait_ready(TIMEOUT)?;
         let expected = [(u64::from(version), 2)];
         ensure!(versions(&cluster)? == expected, "{:?}", versions(&cluster)?);
         progresses(&load)?;
@@ -111,7 +111,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
     // Only the last version is left: every key was rewrapped, and every engine reads what was written.
     fs::write(&file, format!("main 4 {}\n", keys::digits(4)))?;
     for engine in [0, 1, GATEWAY] {
-        let read = wait::until("the volume is given over", PATIENCE, || {
+        let read = wait::until("the volume is given over", TIMEOUT, || {
             verify::region(&cluster.engines[engine].nbd_tcp(), VOLUME, &mut ledger)
         })?;
         verify::expect_clean(&read.mismatches)?;

@@ -12,7 +12,7 @@ use cairn_tests::net::Relay;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 
 const VOLUME_BYTES: u64 = 32 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What is looked for: the beginning of each sentence that is written.
 fn mark(volume: &str) -> Vec<u8> {
@@ -110,7 +110,7 @@ fn what_is_written_to_an_encrypted_volume_is_on_no_disk_and_on_no_wire() -> Resu
         "{told}"
     );
     for engine in &mut cluster.engines {
-        engine.terminate(PATIENCE)?;
+        engine.terminate(TIMEOUT)?;
     }
     let mut public_files = 0;
     for path in files(cluster.dir())? {
@@ -156,15 +156,15 @@ fn without_its_master_key_a_volume_stays_closed() -> Result<()> {
     keys::create_encrypted(&cluster, "v", VOLUME_BYTES)?;
     Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.disconnect()?;
     // An engine that was started without the section keeps its replica, and refuses to open the volume.
-    cluster.engines[1].terminate(PATIENCE)?;
+    cluster.engines[1].terminate(TIMEOUT)?;
     cluster.engines[1].config.master_keys = None;
     cluster.engines[1].start()?;
-    cluster.engines[1].wait_ready(PATIENCE)?;
+    cluster.engines[1].wait_ready(TIMEOUT)?;
     let refusal = |engine: usize| match Client::connect(&cluster.engines[engine].nbd_tcp(), "v") {
         Ok(_) => Ok(String::new()),
         Err(error) => Ok::<_, anyhow::Error>(format!("{error:#}")),
     };
-    let without = wait::until("the engine knows the volume", PATIENCE, || {
+    let without = wait::until("the engine knows the volume", TIMEOUT, || {
         let refused = refusal(1)?;
         ensure!(refused.contains("cannot be decrypted"), "{refused}");
         Ok(refused)
@@ -173,7 +173,7 @@ fn without_its_master_key_a_volume_stays_closed() -> Result<()> {
     // Gone from the file: the gateway of the first engine has closed meanwhile, and needs the key again.
     fs::write(keys::path(cluster.dir()), format!("main 2 {}\n", keys::digits(2)))?;
     std::thread::sleep(Duration::from_secs(2));
-    let gone = wait::until("the volume is closed", PATIENCE, || {
+    let gone = wait::until("the volume is closed", TIMEOUT, || {
         let refused = refusal(0)?;
         ensure!(refused.contains("no version 1 of key 'main'"), "'{refused}'");
         Ok(refused)

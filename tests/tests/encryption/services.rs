@@ -11,7 +11,7 @@ use cairn_tests::cluster::scratch_dir;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, ports, wait};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The policy that the manual asks for.
 const VAULT: &str = r#"vault secrets enable transit; vault write -f transit/keys/main; vault write -f transit/keys/team
 echo 'path "transit/keys/*" { capabilities = ["read"] }' >policy
@@ -52,9 +52,7 @@ impl Service {
                 .start()?,
             port,
         );
-        wait::until(line, PATIENCE, || {
-            Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)
-        })?;
+        wait::until(line, TIMEOUT, || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?))?;
         Ok(service)
     }
 }
@@ -116,7 +114,7 @@ fn vault() -> Result<()> {
             .ok()
             .map(drop)
     };
-    wait::until("Vault is unsealed", PATIENCE, || shell("vault token lookup"))?;
+    wait::until("Vault is unsealed", TIMEOUT, || shell("vault token lookup"))?;
     shell(VAULT)?;
     // The token lives that long only if engines renew it.
     prove(

@@ -9,7 +9,7 @@ use cairn_tests::metrics::Page;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
-use crate::scene::{PATIENCE, VOLUME};
+use crate::scene::{TIMEOUT, VOLUME};
 
 /// A small catalogue's log is cut beyond 256 entries: no more than this are left of one or two rounds of 270.
 const ENTRIES_MAX: f64 = 64.0;
@@ -20,12 +20,12 @@ const RESTORED: &str = "the catalogue is restored from the state in its log";
 fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) -> Result<()> {
     for quota in numbers {
         let args: [&str; 5] = ["tenant", "set", "shop", "--volumes", &quota.to_string()];
-        wait::until("the quota is set", PATIENCE, || {
+        wait::until("the quota is set", TIMEOUT, || {
             cluster.cairn_to(engines).args(args).ok()
         })?;
     }
     for config in engines.iter().map(|engine| &cluster.engines[*engine].config) {
-        wait::until("the log is cut", PATIENCE, || {
+        wait::until("the log is cut", TIMEOUT, || {
             let page: Page = Page::fetch(config.at(config.metrics))?;
             let entries: f64 = page.sum("cairn_meta_log_entries").context("no entries")?;
             let applied: f64 = page.sum("cairn_meta_applied_index").context("no revision")?;
@@ -37,7 +37,7 @@ fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) ->
 }
 
 fn has_restored(cluster: &Cluster, engine: usize) -> Result<()> {
-    wait::until("the state is taken", PATIENCE, || {
+    wait::until("the state is taken", TIMEOUT, || {
         ensure!(
             cluster.engines[engine].log().contains(RESTORED),
             "not by engine {engine}"
@@ -69,7 +69,7 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
         has_restored(cluster, new)?;
         // Nobody is left who has applied the first commands.
         cluster.engines[0].kill()?;
-        let volume = wait::until("the others answer", PATIENCE, || {
+        let volume = wait::until("the others answer", TIMEOUT, || {
             cluster
                 .cairn_to(&[1, 2, new])
                 .args(["volume", "show", VOLUME, "-o", "json"])

@@ -9,7 +9,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, Engine, ports, wait};
 
 const MIB: u64 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn options() -> ClusterOptions {
     ClusterOptions {
@@ -40,7 +40,7 @@ fn a_copied_machine_is_refused_beside_its_original_and_what_was_acknowledged_sta
     with_fresh(&options(), |cluster| {
         cluster.create_volume("v", MIB)?;
         fill(cluster, 0, 1)?;
-        cluster.engines[1].terminate(PATIENCE)?;
+        cluster.engines[1].terminate(TIMEOUT)?;
         let mut config = cluster.engines[1].config.clone();
         let dir = cluster.dir().join("copy");
         fs::create_dir_all(&dir)?;
@@ -55,7 +55,7 @@ fn a_copied_machine_is_refused_beside_its_original_and_what_was_acknowledged_sta
         cluster.engines[1].start()?;
         twin.start()?;
         // One of them goes on; which one is nobody's to choose if both start at once.
-        let (ended, log) = wait::until("one of the two ends", PATIENCE, || {
+        let (ended, log) = wait::until("one of the two ends", TIMEOUT, || {
             let original = &mut cluster.engines[1];
             if original.exit_status()?.is_some() {
                 return Ok((1, original.log()));
@@ -68,15 +68,15 @@ fn a_copied_machine_is_refused_beside_its_original_and_what_was_acknowledged_sta
             "the refusal does not say why:\n{log}"
         );
         if ended == 1 {
-            twin.terminate(PATIENCE)?;
+            twin.terminate(TIMEOUT)?;
             return Ok(());
         }
-        cluster.engines[1].wait_ready(PATIENCE)?;
-        cluster.engines[2].terminate(PATIENCE)?;
+        cluster.engines[1].wait_ready(TIMEOUT)?;
+        cluster.engines[2].terminate(TIMEOUT)?;
         fill(cluster, 0, 2)?;
         cluster.engines[0].kill()?;
         cluster.engines[2].start()?;
-        cluster.engines[2].wait_ready(PATIENCE)?;
+        cluster.engines[2].wait_ready(TIMEOUT)?;
         let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "v")?;
         for block in 0..64 {
             ensure!(
@@ -95,17 +95,17 @@ fn a_disk_that_was_put_back_to_an_older_copy_is_refused_by_name_at_each_start() 
         fill(cluster, 0, 1)?;
         let disk = cluster.engines[2].config.disks[0].clone();
         let older = cluster.dir().join("older");
-        cluster.engines[2].terminate(PATIENCE)?;
+        cluster.engines[2].terminate(TIMEOUT)?;
         copy(&disk, &older)?;
         cluster.engines[2].start()?;
-        cluster.engines[2].wait_ready(PATIENCE)?;
+        cluster.engines[2].wait_ready(TIMEOUT)?;
         fill(cluster, 0, 2)?;
-        cluster.engines[2].terminate(PATIENCE)?;
+        cluster.engines[2].terminate(TIMEOUT)?;
         fs::rename(&older, &disk)?;
         for start in 1..=3 {
             cluster.engines[2].start()?;
             cluster.engines[2]
-                .wait_exit(PATIENCE)
+                .wait_exit(TIMEOUT)
                 .with_context(|| format!("start {start} is not refused"))?;
         }
         let log = cluster.engines[2].log();

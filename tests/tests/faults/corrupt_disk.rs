@@ -10,7 +10,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::scene::{self, PATIENCE, VOLUME};
+use crate::scene::{self, TIMEOUT, VOLUME};
 
 const DISK_BYTES: u64 = 128 << 20;
 const BLOCK: usize = 4096;
@@ -79,7 +79,7 @@ fn a_scrub_rewrites_erased_superblocks_before_a_restart_needs_them() -> Result<(
         ensure!(last["damaged"] == 2 && last["repaired"] == 2, "{seen}");
         cluster.engines[0].kill()?;
         cluster.engines[0].start()?;
-        let read: Vec<u8> = wait::until("the volume serves again", PATIENCE, || read_block(cluster, 0, 5))?;
+        let read: Vec<u8> = wait::until("the volume serves again", TIMEOUT, || read_block(cluster, 0, 5))?;
         ensure!(read == block(5), "the block is wrong");
         Ok(())
     })
@@ -120,7 +120,7 @@ fn a_disk_with_a_lost_block_is_replaced_and_only_that_block_fails() -> Result<()
         ensure!(done["done"] == true, "{done}");
         cluster.engines[0].kill()?;
         for number in [LOST - 1, LOST + 1] {
-            let read: Vec<u8> = wait::until("an intact block is read", PATIENCE, || {
+            let read: Vec<u8> = wait::until("an intact block is read", TIMEOUT, || {
                 read_block(cluster, newcomer, number)
             })?;
             ensure!(read == block(number), "block {number} is wrong");

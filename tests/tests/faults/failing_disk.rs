@@ -10,7 +10,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
-use crate::scene::{self, PATIENCE, VOLUME};
+use crate::scene::{self, TIMEOUT, VOLUME};
 
 const BLOCK: usize = 4096;
 const BLOCKS: usize = 128;
@@ -38,7 +38,7 @@ fn fill(cluster: &Cluster, replicas: &str) -> Result<PathBuf> {
 
 /// Waits until the first engine's disk is listed with this symptom and so many replicas.
 pub(crate) fn await_listed(cluster: &Cluster, symptom: &str, replicas: Option<u32>) -> Result<Value> {
-    wait::until("the disk is listed as failing", PATIENCE, || {
+    wait::until("the disk is listed as failing", TIMEOUT, || {
         let list: Value = cluster.json(&["disk", "list"])?;
         let mut disks = list["disks"].as_array().into_iter().flatten();
         let disk: &Value = disks.find(|disk| disk["node"] == "a").context("it is not listed")?;
@@ -52,7 +52,7 @@ pub(crate) fn await_listed(cluster: &Cluster, symptom: &str, replicas: Option<u3
 
 fn check_without_first_engine(cluster: &mut Cluster) -> Result<()> {
     cluster.engines[0].kill()?;
-    let read: Vec<u8> = wait::until("the volume serves", PATIENCE, || {
+    let read: Vec<u8> = wait::until("the volume serves", TIMEOUT, || {
         Client::connect(&cluster.engines[1].nbd_tcp(), VOLUME)?.read(0, u32::try_from(BLOCKS * BLOCK)?)
     })?;
     ensure!(read == block().repeat(BLOCKS), "the volume has changed");
@@ -77,7 +77,7 @@ fn the_only_replica_leaves_a_disk_whose_file_was_replaced() -> Result<()> {
 fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()> {
     with_fresh(&options(), |cluster| {
         let disk: PathBuf = fill(cluster, "3")?;
-        wait::until("the disk has all blocks", PATIENCE, || {
+        wait::until("the disk has all blocks", TIMEOUT, || {
             let count: usize = rot::places(&disk, &block())?.len();
             ensure!(count >= BLOCKS, "it has {count}");
             Ok(())
@@ -107,7 +107,7 @@ fn the_removal_of_an_evacuated_disk_names_the_volume_whose_lost_blocks_it_had() 
         let disk: String = cluster.disk_id(0)?;
         cluster.run(&["disk", "scrub", &disk, "--rate", "1GiB", "--wait"])?;
         cluster.add_engine(&options())?;
-        wait::until("only a former replica is left on the disk", PATIENCE, || {
+        wait::until("only a former replica is left on the disk", TIMEOUT, || {
             let volume: Value = cluster.volume(VOLUME)?;
             let is_moved: bool = volume["replicas"][0]["node"] != "a" && volume["replicas"][1].is_null();
             ensure!(is_moved && !volume["lost"].is_null(), "{volume}");
@@ -139,7 +139,7 @@ fn a_scrub_that_is_stopped_is_no_clean_one() -> Result<()> {
         let disk: String = fill(cluster, "1").and_then(|_| cluster.disk_id(0))?;
         let words: [&str; 6] = ["disk", "scrub", &disk, "--rate", "4KiB", "--wait"];
         let mut waiter: Child = cluster.cairn().args(words).start()?;
-        wait::until("the waiting command ends", PATIENCE, || {
+        wait::until("the waiting command ends", TIMEOUT, || {
             cluster.json(&["disk", "scrub", &disk, "--stop"])?;
             waiter.try_wait()?.context("it still waits")
         })?;

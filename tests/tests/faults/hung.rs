@@ -11,7 +11,7 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
+use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 const DISK_BYTES: u64 = 256 << 20;
 
@@ -45,7 +45,7 @@ fn with_freezer(frozen: Frozen, work: impl FnOnce(&mut Cluster, &mut Freezer) ->
 }
 
 fn status_says(cluster: &Cluster, words: &[&str]) -> Result<()> {
-    wait::until(&format!("the status says {words:?}"), PATIENCE, || {
+    wait::until(&format!("the status says {words:?}"), TIMEOUT, || {
         let said: String = cluster.run(&["status"])?.stdout;
         ensure!(words.iter().all(|word| said.contains(word)), "it says: {said}");
         Ok(())
@@ -53,7 +53,7 @@ fn status_says(cluster: &Cluster, words: &[&str]) -> Result<()> {
 }
 
 fn health_is(cluster: &Cluster, volume: &str, health: &str) -> Result<()> {
-    wait::until(&format!("{volume} is {health}"), PATIENCE, || {
+    wait::until(&format!("{volume} is {health}"), TIMEOUT, || {
         let shown: Value = cluster.volume(volume)?;
         ensure!(shown["health"] == health, "{shown}");
         Ok(())
@@ -68,7 +68,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         let load: Load = Load::start(&cluster.engines[0].nbd_tcp(), VOLUME, ledger, scene::plan())?;
         cluster.until_led_by(VOLUME, 0, || Ok(()))?;
         freezer.freeze()?;
-        wait::until("another leads", PATIENCE, || {
+        wait::until("another leads", TIMEOUT, || {
             (cluster.leader(VOLUME)? != 0).then_some(()).context("a does")
         })?;
         scene::progresses(&load)?;
@@ -88,7 +88,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         // The kernel keeps the process until the write ends, but the engine stops, and frees its ports.
         cluster.engines[0].signal(Signal::SIGTERM)?;
         let config = &cluster.engines[0].config;
-        wait::until("a has stopped", PATIENCE, || {
+        wait::until("a has stopped", TIMEOUT, || {
             ensure!(cluster.engines[0].log_tail(20).contains("stopped"));
             TcpListener::bind(config.at(config.control))?;
             Ok(())
@@ -117,7 +117,7 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         let writer = std::thread::spawn(move || client.write(0, &[2; 4096]));
         health_is(cluster, "one", "unavailable")?;
         // Before that the disk counts as sound, and the volume below would be made.
-        wait::until("the disk is known to hang", PATIENCE, || {
+        wait::until("the disk is known to hang", TIMEOUT, || {
             let disks: String = cluster.json(&["disk", "list"])?.to_string();
             ensure!(disks.contains("unresponsive"), "{disks}");
             Ok(())
@@ -127,7 +127,7 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
             "volume create three --size 4MiB --near a",
             "snapshot create one --name s --timeout 8s",
         ] {
-            wait::until("the disk is named", PATIENCE, || {
+            wait::until("the disk is named", TIMEOUT, || {
                 let said: String = cluster.run(&Vec::from_iter(words.split(' ')))?.text();
                 ensure!(said.contains("of node a is unresponsive"), "{words}: {said}");
                 Ok(())

@@ -10,7 +10,7 @@ use cairn_tests::net::Fabric;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const ENGINES: usize = 4;
 /// The engine `d`.
 const CUT: usize = 3;
@@ -37,18 +37,18 @@ fn start(fabric: &Arc<Fabric>) -> Result<Cluster> {
 }
 
 fn typed(cluster: &Cluster, words: &str) -> Result<Value> {
-    wait::until(words, PATIENCE, || cluster.json(&Vec::from_iter(words.split(' '))))
+    wait::until(words, TIMEOUT, || cluster.json(&Vec::from_iter(words.split(' '))))
 }
 
 fn status_says(cluster: &Cluster, words: &str) -> Result<()> {
-    wait::until(words, PATIENCE, || {
+    wait::until(words, TIMEOUT, || {
         let text: String = cluster.run(&["status"])?.stdout;
         text.contains(words).then_some(()).context(text)
     })
 }
 
 fn await_metric(cluster: &Cluster, name: &str, is_there: bool) -> Result<()> {
-    wait::until(name, PATIENCE, || {
+    wait::until(name, TIMEOUT, || {
         let pages: Vec<Page> = cluster
             .engines
             .iter()

@@ -55,7 +55,7 @@ fn all_die_at_once_and_every_acknowledged_block_is_there() -> Result<()> {
                 engine.signal(Signal::SIGKILL)?;
             }
             for engine in &mut cluster.engines {
-                engine.wait_exit(scene::PATIENCE)?;
+                engine.wait_exit(scene::TIMEOUT)?;
             }
             let outcome = load.join()?;
             ensure!(

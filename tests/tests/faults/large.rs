@@ -13,13 +13,13 @@ use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, Tool, wait};
 use serde_json::Value;
 
-use crate::scene::{self, BLOCKS, GATEWAY, PATIENCE, VOLUME};
+use crate::scene::{self, BLOCKS, GATEWAY, TIMEOUT, VOLUME};
 
 const IDLE_VOLUMES: usize = 12;
 
 /// Waits until there are so many volumes: degraded if they have a replica on the dead node, and otherwise healthy.
 fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
-    wait::until("each volume has the health that it should", PATIENCE * 3, || {
+    wait::until("each volume has the health that it should", TIMEOUT * 3, || {
         let listed: Value = cluster.json(&["volume", "list"])?;
         let volumes: &Vec<Value> = listed["volumes"].as_array().context("no volumes")?;
         ensure!(volumes.len() == count, "{listed}");
@@ -40,7 +40,7 @@ fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
 
 /// Waits until only the meta group, the volume under load and the volumes with a replica on an `earlier` engine are awake.
 fn await_hibernation(cluster: &Cluster, earlier: &[String]) -> Result<()> {
-    wait::until("the idle volumes hibernate", PATIENCE, || {
+    wait::until("the idle volumes hibernate", TIMEOUT, || {
         let listed: Value = cluster.json(&["volume", "list"])?;
         let (mut expected, mut hibernating): (f64, usize) = (0.0, 0);
         for volume in listed["volumes"].as_array().context("no volumes")? {
@@ -121,7 +121,7 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         cluster.engines[victim].kill()?;
         await_health(&cluster, IDLE_VOLUMES, &name)?;
         scene::progresses(&load)?;
-        wait::until("it is removed", PATIENCE, || {
+        wait::until("it is removed", TIMEOUT, || {
             cluster.cairn().args(["cluster", "remove", &name]).ok()
         })?;
         await_health(&cluster, IDLE_VOLUMES, "")?;

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{ClusterOptions, wait};
 
-use crate::scene::{self, PATIENCE};
+use crate::scene::{self, TIMEOUT};
 
 #[test]
 fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Result<()> {
@@ -15,7 +15,7 @@ fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Resu
         scene::settled(cluster, &[0, 1, 2])?;
         cluster.engines[0].kill()?;
         cluster.engines[1].kill()?;
-        wait::until("c knows of no leader", PATIENCE, || {
+        wait::until("c knows of no leader", TIMEOUT, || {
             ensure!(cluster.json(&["cluster", "status"])?["meta_leader"].is_null());
             Ok(())
         })?;

@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 
-use crate::scene::{self, GATEWAY, PATIENCE};
+use crate::scene::{self, GATEWAY, TIMEOUT};
 
 fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
     ClusterOptions {
@@ -27,7 +27,7 @@ pub(crate) fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<
 }
 
 pub(crate) fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
-    wait::until(words, PATIENCE, || {
+    wait::until(words, TIMEOUT, || {
         let said: String = cluster.cairn().args(words.split(' ')).run()?.stdout;
         ensure!(!said.is_empty() && holds(&said), "{said}");
         Ok(())
@@ -51,7 +51,7 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
         cluster.engines[3].kill()?;
         until_said(cluster, "node list", |said| !said.contains("\nd "))?;
         cluster.engines[3].start()?;
-        wait::until("it is refused", PATIENCE, || {
+        wait::until("it is refused", TIMEOUT, || {
             ensure!(cluster.engines[3].log().contains("was retired, and stays out"));
             Ok(())
         })?;
@@ -130,11 +130,11 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         cairn(cluster, &format!("disk remove {second}"))?;
         until_said(cluster, "disk list", |said| !said.contains("second.disk"))?;
         refused(cluster, &format!("disk add {second}"), "was removed")?;
-        wait::until("it is closed", PATIENCE, || {
+        wait::until("it is closed", TIMEOUT, || {
             cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
         })?;
         ensure!(cairn(cluster, &format!("disk add {second}"))?.contains("1 GiB"));
-        wait::until("the first disk is removed", PATIENCE, || {
+        wait::until("the first disk is removed", TIMEOUT, || {
             cairn(cluster, &format!("disk remove {first}"))
         })?;
         scene::healthy(cluster)?;
@@ -190,10 +190,10 @@ fn disks_that_were_replaced_or_removed_are_not_missed() -> Result<()> {
     with_fresh(&options(3, None), |cluster| {
         let [old, new]: [PathBuf; 2] = ["old.disk", "new.disk"].map(|name| cluster.dir().join(name));
         let (from, to): (String, String) = (add(cluster, &old, "default")?, add(cluster, &new, "default")?);
-        wait::until("it is replaced", PATIENCE, || {
+        wait::until("it is replaced", TIMEOUT, || {
             cairn(cluster, &format!("disk replace {from} {to} --wait"))
         })?;
-        wait::until("its engine knows", PATIENCE, || {
+        wait::until("its engine knows", TIMEOUT, || {
             refused(cluster, &format!("disk add {from}"), "was replaced")
         })?;
         cluster.engines[0].kill()?;

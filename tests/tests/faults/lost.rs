@@ -26,7 +26,7 @@ fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
 
 /// Waits until every volume is healthy, and returns how many replicas each node has.
 fn whole(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
-    wait::until("every volume is whole", scene::PATIENCE, || {
+    wait::until("every volume is whole", scene::TIMEOUT, || {
         let mut count: BTreeMap<String, usize> = BTreeMap::new();
         for name in OTHERS.iter().chain([&VOLUME]) {
             let volume = cluster.volume(name)?;
@@ -84,7 +84,7 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
         let id = node_id(cluster, lost)?;
         cluster.engines[lost].kill()?;
         scene::progresses(&load)?;
-        wait::until("the node is forgotten", scene::PATIENCE, || {
+        wait::until("the node is forgotten", scene::TIMEOUT, || {
             ensure!(!has_node(cluster, &id)?, "the cluster still knows it");
             Ok(())
         })?;
@@ -99,8 +99,8 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
         scene::read_back(cluster, GATEWAY, &mut ledger)?;
         // It was only switched off: it comes back, drops what is not its own any more, and is used again.
         cluster.engines[lost].start()?;
-        cluster.engines[lost].wait_ready(scene::PATIENCE)?;
-        wait::until("its disk is used again", scene::PATIENCE, || {
+        cluster.engines[lost].wait_ready(scene::TIMEOUT)?;
+        wait::until("its disk is used again", scene::TIMEOUT, || {
             let disks = cluster.json(&["disk", "list"])?;
             let disks = disks["disks"].as_array().context("no disks")?;
             let name = &cluster.engines[lost].config.name;
@@ -140,7 +140,7 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         cluster.add_engine_called(&options, Some(&name))?;
         let count = whole(cluster)?;
         ensure!(count.values().all(|replicas| *replicas == 6), "{count:?}");
-        wait::until("the old node is forgotten", scene::PATIENCE, || {
+        wait::until("the old node is forgotten", scene::TIMEOUT, || {
             ensure!(!has_node(cluster, &id)?, "the cluster still knows it");
             Ok(())
         })?;

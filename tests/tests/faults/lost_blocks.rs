@@ -11,7 +11,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, rot, stalls, wait};
 use serde_json::{Value, json};
 
-use crate::scene::{self, PATIENCE, VOLUME};
+use crate::scene::{self, TIMEOUT, VOLUME};
 
 /// Where the block that rots is in its volume.
 pub(crate) const OFFSET: u64 = 1 << 20;
@@ -53,7 +53,7 @@ fn write_block(cluster: &Cluster, engines: &[usize]) -> Result<()> {
     for engine in engines {
         rot::places(&disk(cluster, *engine), &rot::marked(1))?;
     }
-    wait::until("every replica has applied the write", PATIENCE, || {
+    wait::until("every replica has applied the write", TIMEOUT, || {
         let volume: Value = cluster.volume(VOLUME)?;
         let mut replicas = volume["replicas"].as_array().into_iter().flatten();
         ensure!(replicas.all(|replica| replica["lag"] == 0), "{volume}");
@@ -63,7 +63,7 @@ fn write_block(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 
 /// Waits until the volume lists these ranges, and the status agrees.
 pub(crate) fn lists(cluster: &Cluster, ranges: &Value) -> Result<()> {
-    wait::until(&format!("the lost ranges are {ranges}"), PATIENCE, || {
+    wait::until(&format!("the lost ranges are {ranges}"), TIMEOUT, || {
         let volume: Value = cluster.volume(VOLUME)?;
         ensure!(
             volume["leader"].is_string() && volume["lost"]["ranges"] == *ranges,
@@ -87,7 +87,7 @@ pub(crate) fn range(in_volume: bool, snapshots: &[&str]) -> Value {
 }
 
 pub(crate) fn is_intact(cluster: &Cluster, engine: usize) -> Result<()> {
-    wait::until("the block can be read", PATIENCE, || {
+    wait::until("the block can be read", TIMEOUT, || {
         ensure!(client(cluster, engine)?.read(OFFSET, 4096)? == rot::marked(1));
         Ok(())
     })
@@ -114,7 +114,7 @@ pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOn
         let is_named: bool = ran.stderr.contains("has lost 4 KiB, of volume 'v'");
         ensure!(ran.code == Some(1) && is_named, "{}", ran.text());
     }
-    cluster.engines[0].terminate(PATIENCE)?;
+    cluster.engines[0].terminate(TIMEOUT)?;
     cluster.start_engines()?;
     cluster.wait_ready()?;
     lists(cluster, &range(true, &["s"]))?;
@@ -145,7 +145,7 @@ fn fenced_replicas_stay_until_they_have_supplied_what_nobody_knew_to_be_corrupt(
         ok(cluster, "cluster salvage --yes")?;
         ok(cluster, "volume salvage v --yes")?;
         cluster.engines[0].start()?;
-        wait::until("the returned replica is kept", PATIENCE, || {
+        wait::until("the returned replica is kept", TIMEOUT, || {
             ensure!(cluster.engines[0].log().contains("a former replica is kept"));
             Ok(())
         })?;

@@ -8,11 +8,11 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
-use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
+use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 pub(crate) fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
     let command = || cluster.cairn_to(&[GATEWAY]).args(line.split(' '));
-    stalls::ok(|| command().args(["-o", "json", "--timeout", "3m"]).timeout(4 * PATIENCE))?.json()
+    stalls::ok(|| command().args(["-o", "json", "--timeout", "3m"]).timeout(4 * TIMEOUT))?.json()
 }
 
 pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
@@ -21,7 +21,7 @@ pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> 
 
 /// Waits until a command's answer is as expected.
 pub(crate) fn until(cluster: &Cluster, line: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
-    wait::until(line, 2 * PATIENCE, || {
+    wait::until(line, 2 * TIMEOUT, || {
         let answer: Value = cairn(cluster, line)?;
         ensure!(holds(&answer), "{answer}");
         Ok(())

@@ -24,18 +24,14 @@ fn replicas_away(cluster: &Cluster, leader: usize) -> Result<f64> {
 
 /// Waits until the leader among these engines says that so many replicas are away.
 fn until_away(cluster: &Cluster, engines: &[usize], count: f64) -> Result<()> {
-    wait::until(
-        &format!("{count} replicas are said to be away"),
-        scene::PATIENCE,
-        || {
-            let told: Vec<f64> = engines
-                .iter()
-                .filter_map(|engine| replicas_away(cluster, *engine).ok())
-                .collect();
-            ensure!(told == [count], "the engines say {told:?}");
-            Ok(())
-        },
-    )
+    wait::until(&format!("{count} replicas are said to be away"), scene::TIMEOUT, || {
+        let told: Vec<f64> = engines
+            .iter()
+            .filter_map(|engine| replicas_away(cluster, *engine).ok())
+            .collect();
+        ensure!(told == [count], "the engines say {told:?}");
+        Ok(())
+    })
 }
 
 #[test]

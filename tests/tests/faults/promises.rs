@@ -9,7 +9,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool, stalls, wait};
 use serde_json::Value;
 
 use crate::maintenance::{cairn, nodes, refused, until};
-use crate::scene::{self, GATEWAY, PATIENCE};
+use crate::scene::{self, GATEWAY, TIMEOUT};
 
 fn options() -> ClusterOptions {
     ClusterOptions {
@@ -39,7 +39,7 @@ fn read(cluster: &Cluster, volume: &str) -> Result<Vec<u8>> {
     Tool::new("nbdcopy")
         .arg(cluster.engines[GATEWAY].uri(volume))
         .arg(&file)
-        .timeout(PATIENCE)
+        .timeout(TIMEOUT)
         .ok()?;
     Ok(std::fs::read(file)?)
 }
@@ -185,7 +185,7 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
         cairn(cluster, "volume create one --size 8MiB --replicas 1 --near c")?;
         cairn(cluster, "volume replicas one --count 3 --no-wait")?;
         cluster.engines[0].kill()?;
-        wait::until("the count is 1 again", PATIENCE, || {
+        wait::until("the count is 1 again", TIMEOUT, || {
             let volume: Value = cluster.volume("one")?;
             // If it died between the two promotions, it is one of two voters, and has to return.
             if volume["health"] == "unavailable" {

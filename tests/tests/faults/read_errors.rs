@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::failing_disk::await_listed;
 use crate::faulty_disk::FaultyDisk;
 use crate::lost_blocks::{OFFSET, client, is_intact, lists, ok, options, range, shows_loss_until_it_is_gone};
-use crate::scene::{self, PATIENCE};
+use crate::scene::{self, TIMEOUT};
 
 /// The first engine's disk, and the file behind it.
 struct Faulty {
@@ -78,7 +78,7 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
         faulty.spoil(&rot::marked(1))?;
         ok(cluster, "volume clone v twin")?;
         let clone_lacks = |bytes: Value| {
-            wait::until("the clone is flattened", PATIENCE, || {
+            wait::until("the clone is flattened", TIMEOUT, || {
                 let twin: Value = cluster.volume("twin")?;
                 ensure!(
                     twin["origin"]["whole"] == true && twin["lost"]["bytes"] == bytes,
@@ -96,7 +96,7 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
         scrub_exits_with(cluster, 1)?;
 
         faulty.disk.recover();
-        wait::until("a scrub finds nothing lost", PATIENCE, || scrub_exits_with(cluster, 0))?;
+        wait::until("a scrub finds nothing lost", TIMEOUT, || scrub_exits_with(cluster, 0))?;
         clone_lacks(Value::Null)?;
         ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "twin")?.read(OFFSET, 4096)? == rot::marked(1));
         is_intact(cluster, 1)
@@ -142,7 +142,7 @@ fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Resu
     with_faulty_disk(|cluster, faulty| {
         faulty.disk.spoil_for_good(0);
         ok(cluster, &format!("disk scrub {} --rate 1GiB", cluster.disk_id(0)?))?;
-        wait::until("the copy is rewritten", PATIENCE, || {
+        wait::until("the copy is rewritten", TIMEOUT, || {
             ensure!(cluster.engines[0].log().contains("superblock is corrupt"));
             Ok(())
         })?;
@@ -174,7 +174,7 @@ fn a_start_after_a_surface_scan_and_a_crash_meets_no_bad_sector() -> Result<()> 
 fn an_engine_that_stops_rewrites_what_its_next_start_could_not_read() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         faulty.spoil_blank_space()?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         let log: String = cluster.engines[0].log();
         if log.contains("stops before it has read") {
             skip("the machine is too slow for the pass before a stop");
@@ -198,7 +198,7 @@ fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()
             await_listed(cluster, "unstartable", None)?;
             faulty.disk.recover();
             scrub_exits_with(cluster, 0)?;
-            wait::until("the disk is sound again", PATIENCE, || {
+            wait::until("the disk is sound again", TIMEOUT, || {
                 let list: String = cluster.run(&["disk", "list"])?.stdout;
                 ensure!(!list.contains("failing"), "{list}");
                 Ok(())

@@ -7,7 +7,7 @@ use cairn_tests::load::{Load, Outcome, Plan};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
 
-use crate::scene::{self, BLOCKS, PATIENCE, VOLUME};
+use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
 
 /// A volume that a client has by its name: returns the export.
 fn attached(cluster: &Cluster) -> Result<String> {
@@ -19,7 +19,7 @@ fn attached(cluster: &Cluster) -> Result<String> {
 /// Starts the engine, and waits until it has got so many connections back in all.
 fn come_back(cluster: &mut Cluster, relay: &Engine, connections: usize) -> Result<()> {
     cluster.engines[0].start()?;
-    wait::until("the engine has its connections back", PATIENCE, || {
+    wait::until("the engine has its connections back", TIMEOUT, || {
         ensure!(
             relay.log().matches("has a connection back").count() == connections,
             "{}",
@@ -54,14 +54,14 @@ fn clients_are_served_while_their_engine_is_away() -> Result<()> {
             let loads: [Load; 2] = [start(0, 1)?, start(1, 16)?];
             for round in 1..=3 {
                 loads.iter().try_for_each(scene::progresses)?;
-                cluster.engines[0].terminate(PATIENCE)?;
+                cluster.engines[0].terminate(TIMEOUT)?;
                 loads
                     .iter()
                     .try_for_each(scene::progresses)
                     .with_context(|| relay.log())?;
                 come_back(cluster, &relay, round * loads.len())?;
             }
-            ensure!(relay.terminate(PATIENCE)?.0.success(), "{}", relay.log());
+            ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
             for load in loads {
                 scene::progresses(&load)?;
                 let mut outcome: Outcome = scene::stop_clean(load)?;
@@ -85,7 +85,7 @@ fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() ->
         // More than a socket holds: the engine has read a part.
         let (first, rest) = data.split_at(700_001);
         client.send(Command::Write, 0, 0, 1 << 20, first)?;
-        cluster.engines[0].terminate(PATIENCE)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
         client.send_raw(rest)?;
         ensure!(
             client.receive()?.error == 0 && client.read(0, 1 << 20)? == data,

@@ -111,7 +111,7 @@ fn a_replacement_goes_on_when_the_meta_leader_is_killed_in_the_middle_of_it() ->
         scene::progresses(&load)?;
         cluster.engines[leader].start()?;
         replace(cluster, &old, &new)?;
-        cluster.engines[leader].wait_ready(scene::PATIENCE)?;
+        cluster.engines[leader].wait_ready(scene::TIMEOUT)?;
         scene::progresses(&load)?;
         let mut ledger = scene::stop_clean(load)?.ledger;
         let third = 3 - leader - taken_out;
@@ -137,7 +137,7 @@ fn meta_leader(cluster: &Cluster) -> Result<usize> {
 
 /// The engine whose disk was taken out lives, and knows that nothing on it counts any more.
 fn is_empty_and_out_of_the_meta_group(cluster: &Cluster, engine: usize, disk: &str) -> Result<()> {
-    wait::until("the replaced disk is empty", scene::PATIENCE, || {
+    wait::until("the replaced disk is empty", scene::TIMEOUT, || {
         let status = cluster
             .cairn_to(&[engine])
             .args(["cluster", "status", "-o", "json"])

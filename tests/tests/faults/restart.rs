@@ -26,7 +26,7 @@ fn engines_restart_in_turn_and_the_client_sees_no_error() -> Result<()> {
             eprintln!("engine {}: ended in {took:?}", cluster.engines[index].config.name);
             scene::progresses(&load)?;
             cluster.engines[index].start()?;
-            cluster.engines[index].wait_ready(scene::PATIENCE)?;
+            cluster.engines[index].wait_ready(scene::TIMEOUT)?;
             scene::healthy(cluster)?;
             eprintln!("and was back and caught up after {:?}", at.elapsed());
         }
@@ -109,7 +109,7 @@ fn clients_wait_while_an_engine_starts() -> Result<()> {
                         break;
                     }
                     // It does not listen yet.
-                    Err(error) if error.root_cause().is::<std::io::Error>() && begun.elapsed() < scene::PATIENCE => {}
+                    Err(error) if error.root_cause().is::<std::io::Error>() && begun.elapsed() < scene::TIMEOUT => {}
                     Err(error) => return Err(error).context("the engine refused a client instead of letting it wait"),
                 }
             }
@@ -127,7 +127,7 @@ fn engines_outlive_sighup() -> Result<()> {
             engine.signal(Signal::SIGHUP)?;
         }
         for engine in &cluster.engines {
-            wait::until("the engine says that it goes on", scene::PATIENCE, || {
+            wait::until("the engine says that it goes on", scene::TIMEOUT, || {
                 ensure!(engine.log().contains("SIGHUP: the engine keeps running"), "not yet");
                 Ok(())
             })?;

@@ -5,10 +5,10 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, wait};
 
-use crate::scene::{self, PATIENCE};
+use crate::scene::{self, TIMEOUT};
 
 fn cairn(cluster: &Cluster, engines: &[usize], words: &str) -> Result<String> {
-    wait::until(words, PATIENCE, || {
+    wait::until(words, TIMEOUT, || {
         Ok(cluster.cairn_to(engines).args(words.split(' ')).ok()?.stdout)
     })
 }
@@ -26,22 +26,22 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         // The survivor makes this one from its own copy of the catalogue, which then has the first, too.
         cairn(cluster, &old, "volume create later --size 4MiB --replicas 1 --near d")?;
         Client::connect(&cluster.engines[survivor].nbd_tcp(), "later")?.write(0, &[1; 4096])?;
-        cluster.engines[survivor].terminate(PATIENCE)?;
+        cluster.engines[survivor].terminate(TIMEOUT)?;
         cairn(cluster, &old, "cluster remove d --force")?;
         cairn(cluster, &old, "volume delete later --force")?;
         cairn(cluster, &old, "volume move v --from a --to b")?;
-        wait::until("the survivor is forgotten", PATIENCE, || {
+        wait::until("the survivor is forgotten", TIMEOUT, || {
             ensure!(!cairn(cluster, &old, "node list")?.contains("\nd "));
             Ok(())
         })?;
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;
-        cluster.engines[survivor].wait_healthy(PATIENCE)?;
+        cluster.engines[survivor].wait_healthy(TIMEOUT)?;
         let salvage = || cluster.cairn_to(&[survivor]).args(["cluster", "salvage", "--yes"]);
         let salvaged: Result<()> = stalls::ok(salvage).map(drop);
         cluster.engines[..3].iter().try_for_each(Engine::resume)?;
         salvaged?;
-        wait::until("the volume is found where it is now", PATIENCE, || {
+        wait::until("the volume is found where it is now", TIMEOUT, || {
             let shown: String = cairn(cluster, &[survivor], "volume show v -o json")?;
             let volume: serde_json::Value = serde_json::from_str(&shown)?;
             ensure!(
@@ -63,18 +63,18 @@ fn both_sides_tell_of_two_salvages_that_meet() -> Result<()> {
         scene::healthy(cluster)?;
         scene::in_step(cluster, &[0, 1, 2])?;
         for engine in &mut cluster.engines {
-            engine.terminate(PATIENCE)?;
+            engine.terminate(TIMEOUT)?;
         }
         for engine in [0, 2] {
             cluster.engines[engine].start()?;
             cairn(cluster, &[engine], "cluster salvage --yes")?;
-            cluster.engines[engine].terminate(PATIENCE)?;
+            cluster.engines[engine].terminate(TIMEOUT)?;
         }
         [0, 2]
             .into_iter()
             .try_for_each(|engine| cluster.engines[engine].start())?;
         [0, 2].into_iter().try_for_each(|engine| {
-            wait::until("the status tells of it", PATIENCE, || {
+            wait::until("the status tells of it", TIMEOUT, || {
                 let said: String = cluster.cairn_to(&[engine]).args(["status"]).run()?.stdout;
                 let name: &str = &cluster.engines[engine].config.name;
                 ensure!(said.contains("RivalSalvages"), "{name}: {said}");

@@ -11,7 +11,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, verify, wait};
 use serde_json::Value;
 
-use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
+use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 /// Finds the missing replicas of the volume `data`, and salvages it, with the manual's commands.
 fn follow_the_manual(cluster: &Cluster) -> Result<()> {
@@ -43,7 +43,7 @@ fn nodes_of(volume: &Value) -> Vec<&str> {
 }
 
 pub(crate) fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
-    wait::until(&format!("the meta group has {count} members"), PATIENCE, || {
+    wait::until(&format!("the meta group has {count} members"), TIMEOUT, || {
         let status: String = cluster.run(&["cluster", "status"])?.stdout;
         ensure!(status.matches(" member ").count() == count, "{status}");
         Ok(())
@@ -87,7 +87,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             verify::expect_clean(&verify::region(&cluster.engines[engine].nbd_tcp(), "data", ledger)?.mismatches)
         };
         read_back(cluster, GATEWAY, &mut outcome.ledger)?;
-        wait::until("the volume is degraded", PATIENCE, || {
+        wait::until("the volume is degraded", TIMEOUT, || {
             let volume: Value = cluster.volume("data")?;
             ensure!(volume["health"] == "degraded", "{volume}");
             Ok(())
@@ -101,7 +101,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
-        wait::until("the replicas are rebuilt", PATIENCE, || {
+        wait::until("the replicas are rebuilt", TIMEOUT, || {
             let volume: Value = cluster.volume("data")?;
             ensure!(
                 volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"],
@@ -140,7 +140,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         scene::in_step(cluster, &[0, 1, 2])?;
         // An orderly stop writes the catalogue, in which the snapshot is only moments old.
         ensure!(read(cluster, GATEWAY, "v@s")? == 1);
-        cluster.engines[GATEWAY].terminate(PATIENCE)?;
+        cluster.engines[GATEWAY].terminate(TIMEOUT)?;
         write(cluster, 0, 2)?;
         stalls::ok(|| {
             cluster
@@ -149,7 +149,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         })?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[GATEWAY].start()?;
-        cluster.engines[GATEWAY].wait_healthy(PATIENCE)?;
+        cluster.engines[GATEWAY].wait_healthy(TIMEOUT)?;
         ensure!(read(cluster, GATEWAY, "v@s")? == 1, "a snapshot needs no quorum");
         stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
         stalls::ok(|| {
@@ -207,7 +207,7 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
         cluster.engines[outsider].kill()?;
         std::fs::remove_dir_all(cluster.engines[outsider].config.data_dir.join("catalogue"))?;
         cluster.engines[outsider].start()?;
-        cluster.engines[outsider].wait_ready(PATIENCE)?;
+        cluster.engines[outsider].wait_ready(TIMEOUT)?;
         ensure!(Client::connect(&cluster.engines[outsider].nbd_tcp(), "v@s")?.read(0, 4096)?[0] == 7);
         Ok(())
     })
@@ -241,9 +241,9 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
         create_on(cluster, late, "late", 5)?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[2].start()?;
-        cluster.engines[2].wait_healthy(PATIENCE)?;
+        cluster.engines[2].wait_healthy(TIMEOUT)?;
         stalls::ok(|| cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]))?;
-        wait::until("the volume serves through the other node", PATIENCE, || {
+        wait::until("the volume serves through the other node", TIMEOUT, || {
             ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5);
             Ok(())
         })
@@ -258,35 +258,35 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         scene::healthy(cluster)?;
         scene::in_step(cluster, &[0, 1, 2])?;
         for engine in &mut cluster.engines {
-            engine.terminate(PATIENCE)?;
+            engine.terminate(TIMEOUT)?;
         }
         for (engine, byte) in [(0, 1), (2, 2)] {
             cluster.engines[engine].start()?;
-            cluster.engines[engine].wait_healthy(PATIENCE)?;
+            cluster.engines[engine].wait_healthy(TIMEOUT)?;
             stalls::ok(|| cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]))?;
             create_on(cluster, engine, "own", byte)?;
             if engine == 2 {
                 stalls::ok(|| cluster.cairn_to(&[engine]).args(["volume", "salvage", VOLUME, "--yes"]))?;
                 Client::connect(&cluster.engines[engine].nbd_tcp(), VOLUME)?.write(0, &[byte; 4096])?;
             }
-            cluster.engines[engine].terminate(PATIENCE)?;
+            cluster.engines[engine].terminate(TIMEOUT)?;
         }
         [0, 2]
             .into_iter()
             .try_for_each(|engine| cluster.engines[engine].start())?;
-        wait::until("they meet", PATIENCE, || {
+        wait::until("they meet", TIMEOUT, || {
             let has_met = |engine: &Engine| engine.log().contains("two different salvages");
             cluster.engines.iter().any(has_met).then_some(()).context("not yet")
         })?;
         for (engine, byte) in [(0, 1), (2, 2)] {
-            cluster.engines[engine].wait_ready(PATIENCE)?;
+            cluster.engines[engine].wait_ready(TIMEOUT)?;
             ensure!(Client::connect(&cluster.engines[engine].nbd_tcp(), "own")?.read(0, 4096)?[0] == byte);
         }
         // The other side's replica is no quorum of this side's volume, and no client of this side reaches it.
         stalls::ok(|| cluster.cairn_to(&[0]).args(["volume", "salvage", VOLUME, "--yes"]))?;
         Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?.write(0, &[1; 4096])?;
         ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), VOLUME)?.read(0, 4096)?[0] == 2);
-        wait::until("a link is refused", PATIENCE, || {
+        wait::until("a link is refused", TIMEOUT, || {
             let refuses = |engine: &Engine| engine.log().contains("another cluster");
             cluster.engines.iter().any(refuses).then_some(()).context("not yet")
         })?;
@@ -316,7 +316,7 @@ fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
             );
             Ok(())
         };
-        wait::until("a snapshot waits for the quorum", PATIENCE, || {
+        wait::until("a snapshot waits for the quorum", TIMEOUT, || {
             // A leader would append the snapshot to its log, and keep it.
             let volume: Value = cluster.volume(VOLUME)?;
             ensure!(volume["leader"] != "c", "{volume}");
@@ -324,6 +324,6 @@ fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
             expect(&["finished", "unfinished"])
         })?;
         stalls::ok(|| cluster.cairn().args(["volume", "salvage", VOLUME, "--yes"]))?;
-        wait::until("it is cancelled", PATIENCE, || expect(&["finished"]))
+        wait::until("it is cancelled", TIMEOUT, || expect(&["finished"]))
     })
 }

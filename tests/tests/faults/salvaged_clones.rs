@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::lost_blocks::{client, holders, ok, options};
 use crate::salvage;
-use crate::scene::{self, PATIENCE, VOLUME};
+use crate::scene::{self, TIMEOUT, VOLUME};
 
 fn flattening_slowly(options: &ClusterOptions) -> Result<Cluster> {
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, options)?;
@@ -41,7 +41,7 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
             .iter()
             .try_for_each(|engine| cluster.engines[*engine].kill())?;
         cluster.engines[holders[2]].start()?;
-        wait::until("the survivor has a replica of the clone", PATIENCE, || {
+        wait::until("the survivor has a replica of the clone", TIMEOUT, || {
             let clone: Value = cluster.volume("copy")?;
             let mut replicas = clone["replicas"].as_array().into_iter().flatten();
             ensure!(replicas.all(|replica| replica["created"] == true), "{clone}");
@@ -54,7 +54,7 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
         );
         let salvage_clone = || cluster.cairn().args(["volume", "salvage", "copy", "--yes"]);
         stalls::refused("still reads from 'v@monday'", salvage_clone)?;
-        wait::until("the source is rebuilt, without the snapshot", PATIENCE, || {
+        wait::until("the source is rebuilt, without the snapshot", TIMEOUT, || {
             let (source, listed): (Value, Value) = (cluster.volume(VOLUME)?, cluster.json(&["snapshot", "list"])?);
             ensure!(
                 source["health"] == "healthy" && listed["snapshots"] == json!([]),
@@ -63,7 +63,7 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
             Ok(())
         })?;
         cluster.start_engines()?;
-        wait::until("the clone has a quorum", PATIENCE, || {
+        wait::until("the clone has a quorum", TIMEOUT, || {
             let clone: Value = cluster.volume("copy")?;
             let is_lost: bool = clone["health"] == "unavailable" && clone["origin"]["lost"] == true;
             ensure!(clone["leader"].is_string() && is_lost, "{clone}");
@@ -80,7 +80,7 @@ fn a_deleted_source_does_not_keep_a_lost_node_from_being_removed() -> Result<()>
         (0..8).try_for_each(|mib: u64| writer.write(mib << 20, &vec![7; 1 << 20]))?;
         writer.disconnect()?;
         ok(cluster, "volume clone source v")?;
-        wait::until("every replica has the snapshot and the clone", PATIENCE, || {
+        wait::until("every replica has the snapshot and the clone", TIMEOUT, || {
             for volume in [cluster.volume("source")?, cluster.volume(VOLUME)?] {
                 let mut replicas = volume["replicas"].as_array().into_iter().flatten();
                 ensure!(replicas.all(|replica| replica["lag"] == 0), "{volume}");

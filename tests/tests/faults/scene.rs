@@ -19,7 +19,7 @@ pub(crate) const BLOCKS: u64 = 16 << 10;
 /// The engine that the client talks to.
 pub(crate) const GATEWAY: usize = 2;
 /// How long a replica may take to catch up, or a volume to find a leader: generous, for a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that an engine may take to end.
 const END_MAX: Duration = Duration::from_secs(10);
 /// How often the gateway is stopped so that another engine leads.
@@ -87,12 +87,12 @@ pub(crate) fn other_leader(cluster: &Cluster, load: &Load) -> Result<usize> {
 
 /// Waits until some hundred more requests have been answered.
 pub(crate) fn progresses(load: &Load) -> Result<()> {
-    load.goes_on(300, PATIENCE)
+    load.goes_on(300, TIMEOUT)
 }
 
 /// Waits until all replicas answer and have caught up.
 pub(crate) fn healthy(cluster: &Cluster) -> Result<()> {
-    wait::until("the volume is healthy", PATIENCE, || {
+    wait::until("the volume is healthy", TIMEOUT, || {
         let volume = cluster.volume(VOLUME)?;
         ensure!(volume["health"] == "healthy", "its health is {}", volume["health"]);
         let replicas = volume["replicas"].as_array().context("no replicas")?;
@@ -117,7 +117,7 @@ pub(crate) fn in_step(cluster: &Cluster, engines: &[usize]) -> Result<()> {
     for engine in engines {
         latest = latest.max(revision(*engine)?);
     }
-    wait::until("the engines have the same catalogue", PATIENCE, || {
+    wait::until("the engines have the same catalogue", TIMEOUT, || {
         for engine in engines {
             let own: f64 = revision(*engine)?;
             ensure!(own >= latest, "engine {engine} has revision {own} of {latest}");
@@ -128,7 +128,7 @@ pub(crate) fn in_step(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 
 /// Waits until no group changes its members, and these engines know that.
 pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
-    wait::until("no replica comes or goes", PATIENCE, || {
+    wait::until("no replica comes or goes", TIMEOUT, || {
         let health: Value = cluster.json(&["node", "list"])?;
         ensure!(health["no_leader"].is_null() && health["moves"] == 0, "{health}");
         Ok(())
@@ -138,7 +138,7 @@ pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 
 /// Waits until every disk takes replicas. One that was given up while its engine was away does so only after the planner's next look.
 pub(crate) fn in_service(cluster: &Cluster) -> Result<()> {
-    wait::until("every disk is in service", PATIENCE, || {
+    wait::until("every disk is in service", TIMEOUT, || {
         let listed: Value = cluster.json(&["disk", "list"])?;
         for disk in listed["disks"].as_array().context("no disks")? {
             let is_ok: bool = disk["state"].as_str().is_some_and(|state| state.starts_with("ok"));
@@ -172,7 +172,7 @@ pub(crate) fn read_back(cluster: &Cluster, engine: usize, ledger: &mut Ledger) -
 /// Sends SIGTERM to an engine, which must end within [`END_MAX`]. Returns how it ended, and how long that took.
 pub(crate) fn terminate(engine: &mut Engine, stopwatch: &Stopwatch) -> Result<(ExitStatus, Duration)> {
     let at: Instant = Instant::now();
-    let status: ExitStatus = engine.terminate(PATIENCE)?.0;
+    let status: ExitStatus = engine.terminate(TIMEOUT)?.0;
     let took: Duration = stopwatch.since(at);
     ensure!(took <= END_MAX, "the engine took {took:?} to end");
     Ok((status, took))

@@ -69,7 +69,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
             client.write((number * BLOCK) as u64, &content(number))?;
         }
         // On every disk, not only on those of a majority.
-        let found: Vec<Vec<u64>> = wait::until("every replica has every block", scene::PATIENCE, || {
+        let found: Vec<Vec<u64>> = wait::until("every replica has every block", scene::TIMEOUT, || {
             (0..3).map(|engine| places(disk_of(cluster, engine))).collect()
         })?;
         let load = scene::load_on(cluster, BUSY, scene::plan())?;
@@ -89,7 +89,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
                 damaged == expected,
                 "engine {engine}: {damaged} of {expected} rotten blocks were found"
             );
-            wait::until("what was found is back on the disk", scene::PATIENCE, || {
+            wait::until("what was found is back on the disk", scene::TIMEOUT, || {
                 let file = File::open(disk_of(cluster, engine))?;
                 for number in rotten(engine) {
                     let mut block = vec![0; BLOCK];

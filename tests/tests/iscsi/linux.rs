@@ -10,7 +10,7 @@ use cairn_tests::{Cluster, wait};
 use crate::target::{MUTUAL_SECRET, SECRET, chap_file, export, serving, with_portals};
 
 const PAGE: &str = include_str!("../../../docs/operations/iscsi-initiators.md");
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const DEVICE: &str = "/dev/dm-0";
 
 /// The page's block of code that has these words.
@@ -30,7 +30,7 @@ fn log_in(guest: &Machine, port: u16, target: &str) -> Result<()> {
          for daemon in /lib/systemd/systemd-udevd 'iscsid -f' 'multipathd -d'; do setsid $daemon >>/tmp/daemons.log 2>&1 </dev/null & done",
         printed("no_path_retry")?
     ))?;
-    wait::until("the daemons run", PATIENCE, || {
+    wait::until("the daemons run", TIMEOUT, || {
         guest.run("udevadm control --ping && multipathd show daemon && grep ISCSI /proc/net/unix")
     })?;
     let variables: String =
@@ -42,7 +42,7 @@ fn log_in(guest: &Machine, port: u16, target: &str) -> Result<()> {
 
 /// Waits for one optimized and two non-optimized paths.
 fn await_paths(guest: &Machine) -> Result<()> {
-    wait::until("three paths work", PATIENCE, || {
+    wait::until("three paths work", TIMEOUT, || {
         let paths: String = guest.run("sleep 1; multipathd show paths raw format '%p %t %T' | sort")?;
         ensure!(
             paths == "10 active ready\n10 active ready\n50 active ready\n",
@@ -95,11 +95,11 @@ fn exercise(cluster: &mut Cluster, guest: &Machine) -> Result<()> {
     );
 
     cluster.json(&["volume", "resize", "disk", "--size", "256MiB"])?;
-    wait::until("the disk has grown", PATIENCE, || {
+    wait::until("the disk has grown", TIMEOUT, || {
         guest.run("iscsiadm -m session --rescan; grep -x 524288 /sys/block/sda/size")
     })?;
     guest.run(&format!("blkdiscard {DEVICE}"))?;
-    wait::until("the discard has freed all blocks", PATIENCE, || {
+    wait::until("the discard has freed all blocks", TIMEOUT, || {
         (cluster.volume("disk")?["allocated_bytes"] == 0)
             .then_some(())
             .context("not yet")

@@ -13,7 +13,7 @@ use cairn_tests::{Cluster, Tool, wait};
 
 use crate::target::{export, serving, with_portals};
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// Neither aligned to blocks, nor within one burst of unsolicited data.
 const BYTES: u64 = 300 * 1024 + 512;
 const PLACES: u64 = 16;
@@ -65,7 +65,7 @@ fn qemu_io_sees_only_pauses_while_engines_are_killed() -> Result<()> {
             let running = scope.spawn(|| load(&urls[0], &rounds, &stop));
             let goes_on = || {
                 let goal: u64 = rounds.load(Ordering::Relaxed) + PLACES + 1;
-                wait::until("the load goes on", PATIENCE, || {
+                wait::until("the load goes on", TIMEOUT, || {
                     (rounds.load(Ordering::Relaxed) > goal || running.is_finished())
                         .then_some(())
                         .context("not yet")
@@ -104,12 +104,12 @@ fn qemu_img_copies_an_image_while_its_engine_is_killed() -> Result<()> {
                 .args(flags.split(' '))
                 .arg(&image)
                 .arg(&url)
-                .timeout(PATIENCE)
+                .timeout(TIMEOUT)
                 .ok()
         };
         thread::scope(|scope| {
             let copy = scope.spawn(|| qemu_img("convert -n -f raw -O raw -r 8M"));
-            wait::until("the copy has begun", PATIENCE, || {
+            wait::until("the copy has begun", TIMEOUT, || {
                 cluster.volume("disk")?["allocated_bytes"]
                     .as_u64()
                     .filter(|bytes| *bytes > 0)

@@ -12,7 +12,7 @@ use crate::guest::{DRIVER, KUBELET_DIR, background, log, patiently};
 use crate::kubelet::Kubelet;
 use crate::{start_writer, stop_writer, wait_for_more, written};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn start_engines(guest: &Machine) -> Result<()> {
     (0..3).try_for_each(|number| {
@@ -82,7 +82,7 @@ fn load(guest: &Machine) -> Result<String> {
     ))?;
     guest.run("kill -9 $(cat /tmp/e?.pid); sleep 2")?;
     start_engines(guest)?;
-    wait_for_more(guest, PATIENCE)?;
+    wait_for_more(guest, TIMEOUT)?;
     stop_writer(guest, &dir)?;
     kubelet.stop()?;
     kubelet.start()?;

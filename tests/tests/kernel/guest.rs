@@ -12,7 +12,7 @@ use crate::kubelet::Kubelet;
 /// The guest's port that leads to the driver's socket.
 pub(crate) const DRIVER: u16 = 2001;
 pub(crate) const KUBELET_DIR: &str = "/tmp/kubelet";
-pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Starts a program, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
 pub(crate) fn background(guest: &Machine, name: &str, command: &str) -> Result<()> {
@@ -25,7 +25,7 @@ pub(crate) fn background(guest: &Machine, name: &str, command: &str) -> Result<(
 
 /// Runs a script until it succeeds.
 pub(crate) fn patiently(guest: &Machine, script: &str) -> Result<String> {
-    wait::until(script, PATIENCE, || guest.run(&format!("sleep 1; {script}")))
+    wait::until(script, TIMEOUT, || guest.run(&format!("sleep 1; {script}")))
 }
 
 /// Passes connections from one of `socat`'s addresses to another.

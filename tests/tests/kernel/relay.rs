@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Machine};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
-use crate::guest::{DRIVER, PATIENCE, background, forward, log, patiently, serve_driver, start_driver};
+use crate::guest::{DRIVER, TIMEOUT, background, forward, log, patiently, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
 use crate::pressure::Pressure;
 use crate::{MIB, Way, start_writer, stop_writer, wait_for_more};
@@ -71,7 +71,7 @@ END"#
             control: control.to_owned(),
         };
         node.start_engine()?;
-        wait::until("the guest has joined", PATIENCE, || {
+        wait::until("the guest has joined", TIMEOUT, || {
             cluster.cairn().args(["cluster", "add", control]).ok()
         })?;
         node.start_relay()?;
@@ -103,7 +103,7 @@ END"#
     fn upgrade(&self) -> Result<()> {
         self.terminate("engine")?;
         patiently(self.guest, "grep 'carrying a connection' /tmp/relay.log")?;
-        wait_for_more(self.guest, PATIENCE).context("while the node has no engine")?;
+        wait_for_more(self.guest, TIMEOUT).context("while the node has no engine")?;
         self.start_engine()?;
         // It ends once the engine has all connections back.
         self.terminate("relay")?;
@@ -148,15 +148,15 @@ fn live(cluster: &Cluster, guest: &Machine, way: Way, event: Event) -> Result<()
     let node: Node<'_> = Node::join(cluster, guest, way)?;
     cluster.create_volume("volume", 256 * MIB)?;
     let kubelet: Kubelet = serve_driver(guest, &node.control, way.name())?;
-    wait::until("the pod has its volume", PATIENCE, || kubelet.start())?;
+    wait::until("the pod has its volume", TIMEOUT, || kubelet.start())?;
     let dir: String = kubelet.target().display().to_string();
     guest.run(&format!("grep {dir} /proc/mounts | grep /dev/{}", way.name()))?;
     node.check_io_flushers()?;
     start_writer(guest, &dir)?;
     event(&node, &dir)?;
-    wait_for_more(guest, PATIENCE).context("afterwards")?;
+    wait_for_more(guest, TIMEOUT).context("afterwards")?;
     stop_writer(guest, &dir)?;
-    wait::until("the pod ends", PATIENCE, || kubelet.stop())
+    wait::until("the pod ends", TIMEOUT, || kubelet.stop())
 }
 
 fn prove(way: Way, event: Event) -> Result<()> {

@@ -14,7 +14,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::stalls;
 
 use crate::excerpt;
-use crate::machine::{Machine, PATIENCE};
+use crate::machine::{Machine, TIMEOUT};
 use crate::transcript::{self, Step};
 
 /// If this variable is set, a page with a stale output gets all its outputs from this run, so that their ids and times agree.
@@ -143,7 +143,7 @@ impl Example {
         if !step.command.split(' ').any(|word| QUERIES.contains(&word)) {
             return stalls::answer(|| machine.shell(&script), is_expected);
         }
-        let timeout: Duration = if self.is_update { UPDATE_TIMEOUT } else { PATIENCE };
+        let timeout: Duration = if self.is_update { UPDATE_TIMEOUT } else { TIMEOUT };
         let start: Instant = Instant::now();
         loop {
             let ran: Ran = machine.shell(&script).run()?;

@@ -10,7 +10,7 @@ use cairn_tests::net::Fabric;
 use cairn_tests::wait;
 
 use crate::example;
-use crate::machine::{Daemon, Machine, PATIENCE};
+use crate::machine::{Daemon, Machine, TIMEOUT};
 
 #[test]
 fn a_local_cluster_does_what_its_page_says() -> Result<()> {
@@ -26,7 +26,7 @@ fn a_local_cluster_does_what_its_page_says() -> Result<()> {
         )?;
         page.replace("target/release/", "")?;
         let cluster: Daemon = machine.start(&format!("{} --disk-size 256MiB", adapted(&page.command("cairn dev")?)))?;
-        wait::until("the cluster has printed its addresses", PATIENCE, || {
+        wait::until("the cluster has printed its addresses", TIMEOUT, || {
             run("grep :7403 log")
         })?;
         Ok(cluster)

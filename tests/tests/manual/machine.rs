@@ -10,7 +10,7 @@ use cairn_tests::{Binaries, Tool, stalls, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// Directories that are the machine's own, at the same path below its home.
 const PLACES: [&str; 3] = ["etc", "run", "var/lib"];
 
@@ -65,7 +65,7 @@ impl Machine {
             .args("unshare --mount --uts --propagation private env -i sh -euc".split(' '))
             .arg(format!("{}{line}", self.profile))
             .dir(&self.home)
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -74,13 +74,13 @@ impl Machine {
     }
 
     pub(crate) fn wait_until_healthy(&self) -> Result<()> {
-        wait::until("the cluster is healthy", PATIENCE, || self.run("cairn status")).map(drop)
+        wait::until("the cluster is healthy", TIMEOUT, || self.run("cairn status")).map(drop)
     }
 
     /// An NBD client's attachment ends shortly after the client has exited.
     pub(crate) fn wait_until_detached(&self, volume: &str) -> Result<()> {
         let probe: String = format!("cairn volume show {volume} | grep 'Attached to: *nobody'");
-        wait::until("the volume is detached", PATIENCE, || self.run(&probe)).map(drop)
+        wait::until("the volume is detached", TIMEOUT, || self.run(&probe)).map(drop)
     }
 
     /// Starts a command whose output goes to the file `log` in the home directory.

@@ -10,7 +10,7 @@ use cairn_tests::wait;
 use serde_json::Value;
 
 use crate::example;
-use crate::machine::{Machine, PATIENCE};
+use crate::machine::{Machine, TIMEOUT};
 use crate::site::Site;
 
 #[test]
@@ -117,7 +117,7 @@ fn salvage(site: &mut Site) -> Result<()> {
     example::follow("operations/disaster-recovery.md", |page| {
         page.run_through("volume list", &site.machine)?;
         // `cluster add` counts a removed node until the cluster has forgotten it.
-        wait::until("the lost nodes are forgotten", PATIENCE, || {
+        wait::until("the lost nodes are forgotten", TIMEOUT, || {
             let status: String = site.machine.run("cairn cluster status --engine 127.0.2.3:7420")?;
             ensure!(!site.hosts[..2].iter().any(|host| status.contains(host)), "{status}");
             Ok(())

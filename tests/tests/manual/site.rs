@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use cairn_tests::wait;
 
-use crate::machine::{Daemon, Machine, PATIENCE};
+use crate::machine::{Daemon, Machine, TIMEOUT};
 
 /// Each node's name and zone.
 const NODES: [(&str, &str); 4] = [("a", "east"), ("b", "east"), ("c", "west"), ("d", "west")];
@@ -65,7 +65,7 @@ impl Site {
                 .start(&format!("cairn-engine --config /etc/cairn/{name}.toml"))?,
         );
         let probe: String = format!("curl -sSf {base}2/healthz");
-        wait::until("the engine runs", PATIENCE, || self.machine.run(&probe)).map(drop)
+        wait::until("the engine runs", TIMEOUT, || self.machine.run(&probe)).map(drop)
     }
 
     pub(crate) fn stop(&mut self) {

@@ -12,7 +12,7 @@ use cairn_tests::net::Fabric;
 use cairn_tests::{stalls, wait};
 
 use crate::example;
-use crate::machine::{Daemon, Machine, PATIENCE};
+use crate::machine::{Daemon, Machine, TIMEOUT};
 
 const UNIT: &str = include_str!("../../../xtask/release/src/deb/engine.service");
 const PACKAGED: &str = include_str!("../../../xtask/release/src/deb/engine.toml");
@@ -73,7 +73,7 @@ impl Node {
             .context("the unit starts nothing")?;
         self.engine = None;
         self.engine = Some(self.machine.start(line)?);
-        wait::until("the engine runs", PATIENCE, || {
+        wait::until("the engine runs", TIMEOUT, || {
             self.machine.run("curl -sSf 127.0.0.1:7402/healthz")
         })
         .map(drop)

@@ -9,7 +9,7 @@ use cairn_tests::net::Fabric;
 use cairn_tests::wait;
 
 use crate::example;
-use crate::machine::{Daemon, Machine, PATIENCE};
+use crate::machine::{Daemon, Machine, TIMEOUT};
 use crate::site::Site;
 
 const SETTINGS: &str = "usage_interval_s = 2\nencryption.file.path = '/etc/cairn/master-keys'";
@@ -119,7 +119,7 @@ fn cold_data(site: &Site) -> Result<()> {
         let reader: Daemon = machine.start(&format!("qemu-io -r -f raw {reads} nbd://127.0.0.1:7403/archive"))?;
         page.run_section("The cold pool", machine)?;
         drop(reader);
-        wait::until("the move has ended", PATIENCE, || {
+        wait::until("the move has ended", TIMEOUT, || {
             machine.run("cairn volume explain archive | grep 'nothing has to move'")
         })?;
         machine.wait_until_detached("archive")?;

@@ -10,12 +10,12 @@ use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const LIMIT: &str = "cairn_map_memory_limit_bytes";
 
 /// Waits until the disks have these values, the lowest first.
 fn await_metric(cluster: &Cluster, name: &str, expected: &[u32]) -> Result<()> {
-    wait::until(&format!("{name} is {expected:?}"), PATIENCE, || {
+    wait::until(&format!("{name} is {expected:?}"), TIMEOUT, || {
         let page: Page = Page::fetch(cluster.engines[0].config.at(cluster.engines[0].config.metrics))?;
         let mut found: Vec<f64> = page
             .samples
@@ -73,7 +73,7 @@ fn a_setting_wins_and_is_reported_once_the_data_outgrows_it() -> Result<()> {
         .with("size=1320M")
         .run()?;
     await_metric(&cluster, "cairn_map_memory_shortfall_bytes", &[660 * 400 - (256 << 10)])?;
-    wait::until("the status and the log report it", PATIENCE, || {
+    wait::until("the status and the log report it", TIMEOUT, || {
         for text in [cluster.run(&["status"])?.stdout, cluster.engines[0].log()] {
             ensure!(text.contains("MapMemoryLow"), "{text}");
         }

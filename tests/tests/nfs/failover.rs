@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::kubelet::Kubelet;
-use crate::site::{PATIENCE, Site, VOLUME, start_pod, with_site};
+use crate::site::{Site, TIMEOUT, VOLUME, start_pod, with_site};
 
 /// The environment variables with the number of failovers and the filesystem, for the long form.
 const FAILOVERS: &str = "CAIRN_FAILOVERS";
@@ -94,7 +94,7 @@ fn repair(site: &mut Site<'_>, node: usize) -> Result<()> {
     if site.nodes[node].has_driver_ended()? {
         site.start_plugin(node)?;
     }
-    wait::until("the volume is healthy", PATIENCE, || {
+    wait::until("the volume is healthy", TIMEOUT, || {
         ensure!(site.cluster.volume(VOLUME)?["health"] == "healthy", "not yet");
         Ok(())
     })

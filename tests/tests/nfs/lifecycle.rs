@@ -9,7 +9,7 @@ use cairn_tests::vm::Kernel;
 use cairn_tests::{Binaries, ClusterOptions, wait};
 
 use crate::kubelet::Kubelet;
-use crate::site::{PATIENCE, Site, VOLUME, change_address, start_pod, with_site};
+use crate::site::{Site, TIMEOUT, VOLUME, change_address, start_pod, with_site};
 
 /// Uses a volume as ReadWriteOnce, on the first node.
 fn directly(site: &Site<'_>, volume: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
@@ -91,7 +91,7 @@ fn copy_volume(site: &Site<'_>) -> Result<()> {
             .dir(dir)
             .env("CAIRN_CONFIG", dir.join("config.toml"))
             .args(line.split(' '))
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
             .ok()?;
     }
     Ok(())
@@ -135,10 +135,10 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             )?;
             migrate(site, &other, &writer)?;
 
-            let size = || wait::until("statistics are served", PATIENCE, || Ok(other.usage()?.0));
+            let size = || wait::until("statistics are served", TIMEOUT, || Ok(other.usage()?.0));
             let before: i64 = size()?;
             site.cluster.json(&["volume", "resize", VOLUME, "--size", "400MiB"])?;
-            ensure!(wait::until("it is expanded", PATIENCE, || writer.expand())? == 400 << 20);
+            ensure!(wait::until("it is expanded", TIMEOUT, || writer.expand())? == 400 << 20);
             ensure!(size()? == before + (80 << 20));
 
             copy_volume(site)?;
@@ -151,7 +151,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             ensure!(site.run(&copy, "cat data")? == "old\nnew\n");
             [&copy, &other, &writer].into_iter().try_for_each(Kubelet::stop)?;
             site.guest.run("! grep 'nfs4\\|nsfs' /proc/mounts")?;
-            wait::until("the file server has detached", PATIENCE, || {
+            wait::until("the file server has detached", TIMEOUT, || {
                 site.cluster.json(&["volume", "delete", "copy"])
             })
             .map(drop)
@@ -193,13 +193,13 @@ fn a_full_filesystem_fails_over_without_a_dead_client_and_unmounts_without_a_ser
         site.guest
             .run("until grep -q sleep /proc/$(cat /tmp/dirty.pid)/comm; do sleep 0.1; done")?;
         site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
-        wait::until("statistics are refused", PATIENCE, || {
+        wait::until("statistics are refused", TIMEOUT, || {
             refused(pods[0].usage(), "has no file server")
         })?;
         site.guest.run(&format!(
             "p=$(cat /tmp/dirty.pid); kill -9 $p; cairn-csi abort {VOLUME} --kubelet-dir /tmp/client0 && while [ -e /proc/$p ]; do sleep 0.1; done"
         ))?;
-        wait::until("new pods are refused", PATIENCE, || {
+        wait::until("new pods are refused", TIMEOUT, || {
             refused(pods[0].start(), "was aborted")
         })?;
         pods[0].stop()?;

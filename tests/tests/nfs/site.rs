@@ -18,7 +18,7 @@ use crate::kubelet::Kubelet;
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
 pub(crate) const VOLUME: &str = "files";
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 /// By client: the guest's ports for the kubelet and for other plugins, and the address at which those reach it.
 const KUBELET_PORTS: [u16; 2] = [2001, 2002];
 const SHARE_PORTS: [u16; 2] = [2003, 2004];
@@ -161,7 +161,7 @@ impl Site<'_> {
         self.guest
             .run(&format!("mkdir -p /tmp/{name}/pods; rm -f {}", socket(client)))?;
         self.background(&name, &command)?;
-        wait::until("the plugin listens", PATIENCE, || {
+        wait::until("the plugin listens", TIMEOUT, || {
             self.guest.run(&format!("sleep 0.1; test -S {}", socket(client)))
         })
         .map(drop)
@@ -190,7 +190,7 @@ impl Site<'_> {
 
     /// The node of the file server.
     pub(crate) fn server(&self) -> Result<usize> {
-        wait::until("a file server has the volume", PATIENCE, || {
+        wait::until("a file server has the volume", TIMEOUT, || {
             let holder: serde_json::Value = self.cluster.volume(VOLUME)?["attached_to"].take();
             let mut names = self
                 .cluster
@@ -215,7 +215,7 @@ impl Site<'_> {
 
 /// Starts a pod, and repeats what a kubelet would.
 pub(crate) fn start_pod(pod: &Kubelet) -> Result<()> {
-    wait::until("the pod starts", PATIENCE, || match pod.start() {
+    wait::until("the pod starts", TIMEOUT, || match pod.start() {
         Err(error) if format!("{error:#}").contains("Unavailable") => Err(error),
         other => Ok(other),
     })?

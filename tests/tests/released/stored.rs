@@ -29,7 +29,7 @@ const ENGINES: [&str; 3] = ["a", "b", "c"];
 /// More commands than the log of a small catalogue may have.
 const COMMANDS: u32 = 260;
 /// How long the cluster may take to serve.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `cairn dev`, ended with its engines when the test is over.
 struct Dev(Child);
@@ -194,7 +194,7 @@ fn serve(binaries: &Binaries, dir: &Path, archive: &Path, work: impl FnOnce() ->
 /// All that was stored is there.
 fn check(release: &Path, binaries: &Binaries, dir: &Path) -> Result<()> {
     let cairn = |args: &[&str]| Tool::new(&binaries.cli).args(["--engine", CONTROL]).args(args).ok();
-    wait::until("the cluster serves, with all volumes healthy", PATIENCE, || {
+    wait::until("the cluster serves, with all volumes healthy", TIMEOUT, || {
         let volumes = cairn(&["volume", "list", "-o", "json"])?.json()?;
         let volumes = volumes["volumes"].as_array().context("no volumes")?;
         ensure!(!volumes.is_empty(), "there is no volume");
@@ -227,9 +227,7 @@ fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
             "--volumes",
             &quota.to_string(),
         ];
-        wait::until("the quota is set", PATIENCE, || {
-            Tool::new(&binaries.cli).args(args).ok()
-        })?;
+        wait::until("the quota is set", TIMEOUT, || Tool::new(&binaries.cli).args(args).ok())?;
     }
     for engine in ENGINES {
         let config: String = fs::read_to_string(dir.join("c").join(engine).join("engine.toml"))?;
@@ -237,7 +235,7 @@ fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
         let address: &str = section
             .and_then(|section| section.split('"').nth(1))
             .context("no address of metrics")?;
-        wait::until("the catalogue's log is cut", PATIENCE, || {
+        wait::until("the catalogue's log is cut", TIMEOUT, || {
             let entries: Option<f64> = Page::fetch(address.parse()?)?.sum("cairn_meta_log_entries");
             ensure!(
                 entries.is_some_and(|entries| entries < f64::from(COMMANDS / 2)),

@@ -9,7 +9,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
 
 const BYTES: u64 = 16 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BLOCK: [u8; 4096] = [7; 4096];
 /// The exit code for what is to be asked again.
 const UNAVAILABLE: i32 = 5;
@@ -24,18 +24,18 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
     let mut writer: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "old")?;
     writer.write(0, &BLOCK)?;
     writer.disconnect()?;
-    cluster.engines[0].terminate(PATIENCE)?;
+    cluster.engines[0].terminate(TIMEOUT)?;
     for line in [
         "snapshot create old --name new",
         "volume create new --size 16MiB --replicas 1",
     ] {
-        wait::until(line, PATIENCE, || cluster.cairn_to(&[1, 2]).args(line.split(' ')).ok())?;
+        wait::until(line, TIMEOUT, || cluster.cairn_to(&[1, 2]).args(line.split(' ')).ok())?;
     }
     cluster.engines[1..].iter().try_for_each(Engine::pause)?;
     cluster.engines[0].start()?;
-    cluster.engines[0].wait_healthy(PATIENCE)?;
+    cluster.engines[0].wait_healthy(TIMEOUT)?;
     let ask = |line: &str| cluster.cairn_to(&[0]).args(line.split(' '));
-    wait::until("it tells of what it knows", PATIENCE, || ask("volume show old").ok())?;
+    wait::until("it tells of what it knows", TIMEOUT, || ask("volume show old").ok())?;
 
     let address = cluster.engines[0].nbd_tcp();
     let reader = thread::spawn(move || Client::connect(&address, "old@new")?.read(0, 4096));
@@ -59,7 +59,7 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
     }
     cluster.engines[1..].iter().try_for_each(Engine::resume)?;
     ensure!(reader.join().ok().context("the reader panicked")?? == BLOCK);
-    wait::until("what was never made is not found", PATIENCE, || {
+    wait::until("what was never made is not found", TIMEOUT, || {
         let ran = ask("volume show never").run()?;
         ensure!(ran.stderr.contains("there is no volume 'never'"), "{ran:?}");
         Ok(())

@@ -5,7 +5,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
-use crate::typing::{PATIENCE, fill, holds, refused, typed};
+use crate::typing::{TIMEOUT, fill, holds, refused, typed};
 use crate::with_keys;
 
 fn ids(cluster: &Cluster, volume: &str) -> Result<Vec<Value>> {
@@ -43,7 +43,7 @@ fn volumes_of_one_name_and_their_snapshots_come_back() -> Result<()> {
         refused(cluster, "volume undelete second", "not in the bin")?;
         typed(cluster, "volume protect twice --bin 1s")?;
         typed(cluster, "volume delete twice --snapshots --force")?;
-        wait::until("it has expired", PATIENCE, || {
+        wait::until("it has expired", TIMEOUT, || {
             ids(cluster, "twice")?.is_empty().then_some(()).context("it is there")
         })
     })
@@ -68,7 +68,7 @@ fn an_encrypted_volume_keeps_its_key_only_if_asked_and_is_rewrapped_there() -> R
     }
     refused(cluster, "volume undelete erased", "not in the bin")?;
     keys::write(cluster.dir(), 2)?;
-    wait::until("it is rewrapped", PATIENCE, || {
+    wait::until("it is rewrapped", TIMEOUT, || {
         (typed(cluster, "volume rewrap --all")?["volumes"][0]["changed"] == true)
             .then_some(())
             .context("it is not")
@@ -110,11 +110,11 @@ fn a_full_bin_counts_as_free_and_gives_way_to_writes_oldest_first() -> Result<()
             }
             fill(cluster, "live", 0..fifth, 2)?;
             typed(cluster, "snapshot delete live s")?;
-            wait::until("the bin counts as free", PATIENCE, || {
+            wait::until("the bin counts as free", TIMEOUT, || {
                 (mib("used_bytes")? == fifth).then_some(()).context("it does not")
             })?;
             fill(cluster, "live", fifth..2 * fifth, 2)?;
-            wait::until("the oldest is purged", PATIENCE, || {
+            wait::until("the oldest is purged", TIMEOUT, || {
                 ids(cluster, "old")?.is_empty().then_some(()).context("it is there")
             })?;
             ensure!(ids(cluster, "new")?.len() == 1, "more was purged than needed");
@@ -153,14 +153,14 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
                 "volume delete precious",
             ])?;
             fill(cluster, "busy", 0..part, 2)?;
-            wait::until("the snapshots are purged", PATIENCE, || {
+            wait::until("the snapshots are purged", TIMEOUT, || {
                 typed(cluster, "bin list")?["entries"][1]
                     .is_null()
                     .then_some(())
                     .context("they are there")
             })?;
             typed(cluster, "volume protect busy --points on")?;
-            let point: String = wait::until("there is a point", PATIENCE, || {
+            let point: String = wait::until("there is a point", TIMEOUT, || {
                 Ok(typed(cluster, "volume points busy")?["points"][0]["name"]
                     .as_str()
                     .context("none")?

@@ -6,7 +6,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, keys, wait};
 use serde_json::Value;
 
-use crate::typing::{PATIENCE, fill, holds, refused, typed};
+use crate::typing::{TIMEOUT, fill, holds, refused, typed};
 use crate::with_keys;
 
 #[test]
@@ -64,7 +64,7 @@ fn a_point_survives_a_restart_and_is_previewed_and_reverted_to_by_its_time() -> 
                 .context("none yet")?
                 .to_owned())
         };
-        let time: String = wait::until("there is a point", PATIENCE, first)?;
+        let time: String = wait::until("there is a point", TIMEOUT, first)?;
         fill(cluster, "db", 1..2, 2)?;
         cluster
             .engines

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::with_keys;
 
 const BYTES: u64 = 4 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes rising numbers to one volume after the other, each when the write before it is acknowledged.
 struct Writer {
@@ -52,7 +52,7 @@ impl Writer {
 
     fn wait_for_rounds(&self, more: u64) -> Result<()> {
         let target = self.rounds.load(Ordering::Relaxed) + more;
-        wait::until("the writer gets on", PATIENCE, || {
+        wait::until("the writer gets on", TIMEOUT, || {
             ensure!(self.rounds.load(Ordering::Relaxed) >= target);
             Ok(())
         })
@@ -161,7 +161,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
 
 /// Waits until all parts are there or none is, and nothing is on its way; whether they are there.
 fn settle(cluster: &Cluster, volumes: &[&str], name: &str) -> Result<bool> {
-    wait::until(&format!("{name} is there or gone"), PATIENCE, || {
+    wait::until(&format!("{name} is there or gone"), TIMEOUT, || {
         let list = cluster.json(&["snapshot", "list"])?;
         let all = list["snapshots"].as_array().context("no list")?;
         let parts: Vec<&Value> = all.iter().filter(|part| part["name"] == name).collect();
@@ -205,7 +205,7 @@ fn kill_in_the_middle(cluster: &mut Cluster) -> Result<()> {
         cluster.engines[killed].kill()?;
         thread::sleep(Duration::from_millis(300));
         cluster.engines[killed].start()?;
-        cluster.engines[killed].wait_ready(PATIENCE)?;
+        cluster.engines[killed].wait_ready(TIMEOUT)?;
         let ran = asking.join().ok().context("the command panicked")??;
         let is_there = settle(cluster, &volumes, &name)?;
         ensure!(is_there || ran.code != Some(0), "it was made, and is gone: {ran:?}");

@@ -8,7 +8,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, stalls, wait};
 use serde_json::Value;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) fn typed(cluster: &Cluster, line: &str) -> Result<Value> {
     cluster.json(&Vec::from_iter(line.split(' ')))
@@ -24,7 +24,7 @@ pub(crate) fn fill(cluster: &Cluster, volume: &str, mut mibs: Range<u64>, byte: 
     let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), volume)?;
     mibs.try_for_each(|mib| client.write(mib << 20, &vec![byte; 1 << 20]))?;
     client.disconnect()?;
-    wait::until("it is detached", PATIENCE, || {
+    wait::until("it is detached", TIMEOUT, || {
         typed(cluster, &format!("volume detach {volume}"))
     })
     .map(drop)

@@ -14,7 +14,7 @@ use cairn_tests::prometheus::Prometheus;
 use cairn_tests::small::SmallFilesystem;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, stalls, wait};
 
-use crate::scene::{PATIENCE, create_claimed, named_file, problems};
+use crate::scene::{TIMEOUT, create_claimed, named_file, problems};
 use crate::vault::Vault;
 
 /// The first takes more data than these disks hold: `nbd_clients` checks its metric. `cargo xtask kube test` makes the others.
@@ -50,7 +50,7 @@ impl Trial {
     /// Makes the fault again and again, until these fire that have not before.
     fn fires(&mut self, ids: &[&str], mut fault: impl FnMut(&mut Cluster) -> Result<()>) -> Result<()> {
         for id in ids {
-            wait::until(&format!("{id} fires"), PATIENCE, || {
+            wait::until(&format!("{id} fires"), TIMEOUT, || {
                 fault(&mut self.cluster)?;
                 sleep(Duration::from_millis(300));
                 let (firing, told) = (self.prometheus.alerts("firing", "5s")?, problems(&self.cluster)?);
@@ -131,13 +131,13 @@ impl Trial {
         self.fires(&["DiskFullSoon", "DiskNearlyFull"], |_| Ok(()))?;
         self.cluster.engines[SMALL].kill()?;
         self.fires(&["EngineSilent", "VolumesDegraded"], |_| Ok(()))?;
-        (taken..FILLED_MIB).try_for_each(|mib| wait::until("a majority has room", PATIENCE, || write(mib)))?;
+        (taken..FILLED_MIB).try_for_each(|mib| wait::until("a majority has room", TIMEOUT, || write(mib)))?;
         self.cluster.start_engines()?;
         self.fires(&["NoRoomForReplica"], |_| Ok(()))
     }
 
     fn await_tokens(&self) -> Result<()> {
-        wait::until("all engines know their token", PATIENCE, || {
+        wait::until("all engines know their token", TIMEOUT, || {
             let tokens: usize = self.prometheus.query("cairn_key_token_lifetime_seconds")?.len();
             ensure!(tokens == 3, "{tokens} engines know their short token");
             Ok(())
@@ -147,7 +147,7 @@ impl Trial {
     fn make_all(&mut self, data_dir: &SmallFilesystem, vault: &Vault) -> Result<()> {
         create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
         // One slow commit among the first few keeps an alert firing for two minutes, and a burn rate for longer.
-        wait::until("all is well", 3 * PATIENCE, || {
+        wait::until("all is well", 3 * TIMEOUT, || {
             ensure!(
                 self.prometheus
                     .alerts("firing", "2s")?
@@ -221,7 +221,7 @@ impl Trial {
         self.fires(&["VolumesUnavailable", "NoMajority", "AvailabilityBudgetBurn"], |_| {
             Ok(())
         })?;
-        wait::until("an alert names the claim", PATIENCE, || {
+        wait::until("an alert names the claim", TIMEOUT, || {
             let named: &str = r#"ALERTS{alertname="CairnVolumesUnavailable", claim="shop/data"}"#;
             ensure!(self.prometheus.query(named)?.len() == 1, "none does");
             Ok(())

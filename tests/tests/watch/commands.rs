@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::{Cluster, ClusterOptions, Tool, keys, stalls, wait};
 use serde_json::Value;
 
-use crate::scene::{PATIENCE, create_claimed, problems};
+use crate::scene::{TIMEOUT, create_claimed, problems};
 
 fn audit_has_them_in_order(cluster: &Cluster) -> Result<()> {
     let words = |change: &Value| {
@@ -15,7 +15,7 @@ fn audit_has_them_in_order(cluster: &Cluster) -> Result<()> {
         .replace('"', "")
     };
     // Each engine dates its changes when it answers, so one that answers late can swap two lines.
-    wait::until("the changes are told in their order", PATIENCE, || {
+    wait::until("the changes are told in their order", TIMEOUT, || {
         let told: Value = cluster.json(&["audit", "shop/data"])?;
         let lines: Vec<String> = told["changes"]
             .as_array()
@@ -63,7 +63,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
         ("volume list --claims-in shop", 1),
         ("volume list --claims-in ci", 0),
     ] {
-        wait::until(line, PATIENCE, || {
+        wait::until(line, TIMEOUT, || {
             let said: String = cluster.cairn().args(line.split(' ')).ok()?.stdout;
             ensure!(said.matches("shop/data").count() == count, "{line}: {said}");
             Ok(())
@@ -71,7 +71,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     }
     ensure!(cluster.run(&["volume", "delete", "other/data"])?.code == Some(3));
     audit_has_them_in_order(cluster)?;
-    wait::until("all is well", PATIENCE, || cluster.cairn().arg("status").ok())?;
+    wait::until("all is well", TIMEOUT, || cluster.cairn().arg("status").ok())?;
 
     cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;
     ensure!(
@@ -80,7 +80,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
             .is_some_and(|silent| silent.len() == 2)
     );
     ensure!(cluster.run(&["status"])?.code == Some(1));
-    wait::until("the last engine has stepped down", PATIENCE, || {
+    wait::until("the last engine has stepped down", TIMEOUT, || {
         ensure!(problems(cluster)?.contains("NoMajority"), "not yet");
         Ok(())
     })

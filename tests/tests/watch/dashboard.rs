@@ -13,7 +13,7 @@ use cairn_tests::load::Load;
 use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, s3, stalls, wait};
 use serde_json::{Value, json};
 
-use crate::scene::{PATIENCE, create_claimed, load, named_file};
+use crate::scene::{TIMEOUT, create_claimed, load, named_file};
 
 const SCRIPT: &str = "<script>document.title='run'</script>";
 /// The second line of the latency chart, if it has a point.
@@ -87,7 +87,7 @@ impl Visitor {
 
     /// Waits until a CSS selector matches.
     fn sees_element(&self, selector: &str) -> Result<()> {
-        wait::until(selector, PATIENCE, || {
+        wait::until(selector, TIMEOUT, || {
             let script: String = format!("return document.querySelector({}) !== null", json!(selector));
             ensure!(self.browser.run(&script)? == true, "the page has none");
             Ok(())
@@ -158,7 +158,7 @@ impl Visitor {
         self.visit(&[], "Create a volume", "volumes")?;
         // What is typed, and the focus, outlive the next figures.
         browser.fill("q", "orders")?;
-        wait::until("the page has fetched itself", PATIENCE, || {
+        wait::until("the page has fetched itself", TIMEOUT, || {
             ensure!(
                 browser.run("return performance.getEntriesByName(location.href, 'resource').length")? != 0,
                 "not yet"
@@ -218,7 +218,7 @@ impl Visitor {
         browser.click("What if it fails? a")?;
         browser.sees("If node a fails now")?;
         let url: Value = browser.run("return location.href")?;
-        wait::until("nothing would stop", PATIENCE, || {
+        wait::until("nothing would stop", TIMEOUT, || {
             browser.open(url.as_str().context("no address")?)?;
             let shown: String = browser.run("return document.body.innerText")?.to_string();
             ensure!(shown.contains("Nothing would stop."), "{shown}");
@@ -299,7 +299,7 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
         .into_iter()
         .map(|(engine, volume, pause_ms)| load(cluster, engine, volume, pause_ms))
         .collect::<Result<_>>()?;
-    loads[0].goes_on(300, PATIENCE)?;
+    loads[0].goes_on(300, TIMEOUT)?;
     cluster.json(&["snapshot", "create", "shop/orders-db", "--name", "before-upgrade"])?;
     Ok(loads)
 }
@@ -330,7 +330,7 @@ fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
         visitor.see_it_fail(cluster)?;
         drop(server);
         visitor.browser.sees("The dashboard does not answer")?;
-        wait::until("old figures are grey", PATIENCE, || {
+        wait::until("old figures are grey", TIMEOUT, || {
             ensure!(
                 visitor
                     .browser

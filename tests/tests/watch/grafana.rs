@@ -9,7 +9,7 @@ use cairn_tests::prometheus::Prometheus;
 use cairn_tests::{ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::scene::{PATIENCE, create_claimed, load, named_file};
+use crate::scene::{TIMEOUT, create_claimed, load, named_file};
 
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
@@ -69,7 +69,7 @@ fn every_expression_has_an_answer() -> Result<()> {
                 .replace("$__rate_interval", "1m")
                 .replace("$job", "cairn-engines")
                 .replace("$volume", "v");
-            wait::until(&expression, PATIENCE, || {
+            wait::until(&expression, TIMEOUT, || {
                 ensure!(
                     prometheus
                         .query(&expression)?

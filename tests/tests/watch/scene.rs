@@ -10,7 +10,7 @@ use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
 use serde_json::Value;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The file that a variable of the environment names.
 pub(crate) fn named_file(variable: &str) -> Result<PathBuf> {

@@ -29,7 +29,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(1100);
 /// Until new volumes hibernate.
 pub(super) const SETTLE: Duration = Duration::from_secs(12);
 const LOST_AFTER_S: u64 = 10;
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Of the median engine, and of the dearest one.
 #[derive(Serialize)]
@@ -126,7 +126,7 @@ impl Herd {
 
     /// Waits until something holds and no replica moves.
     fn until(&self, what: &str, holds: impl Fn(&Health) -> bool) -> Result<()> {
-        wait::timed(what, PATIENCE, || {
+        wait::timed(what, TIMEOUT, || {
             sleep(Duration::from_millis(500));
             let health: Health = self.health()?;
             ensure!(
@@ -141,7 +141,7 @@ impl Herd {
 
     /// All volumes, once they are healthy.
     fn healthy_volumes(&self) -> Result<Vec<Volume>> {
-        wait::timed("all volumes are healthy", PATIENCE / 10, || {
+        wait::timed("all volumes are healthy", TIMEOUT / 10, || {
             let volumes: Vec<Volume> = self
                 .runtime
                 .block_on(self.client.clone().list_volumes(api::ListVolumesRequest::default()))?
@@ -159,7 +159,7 @@ impl Herd {
             .then(|| self.healthy_volumes())
             .transpose()?
             .map(|all| all.len());
-        wait::timed("the watch is up to date", PATIENCE / 10, || {
+        wait::timed("the watch is up to date", TIMEOUT / 10, || {
             sleep(Duration::from_secs(2));
             let (mut next, mut sent): (Option<api::WatchVolumesRequest>, usize) = (Some(self.watch.begin()), 0);
             while let Some(request) = next {
@@ -205,7 +205,7 @@ impl Herd {
                 replicas: 3,
                 ..Default::default()
             };
-            wait::until("a volume is created", PATIENCE / 10, || {
+            wait::until("a volume is created", TIMEOUT / 10, || {
                 Ok(self
                     .runtime
                     .block_on(self.client.clone().create_volume(request.clone()))?)
@@ -334,7 +334,7 @@ impl Herd {
         self.until("its replicas are rebuilt", |health| left(health) == 0)?;
         let seconds: f64 = began.elapsed().as_secs_f64();
         self.check_watch(true)?;
-        wait::until("it is removed", PATIENCE / 10, || {
+        wait::until("it is removed", TIMEOUT / 10, || {
             let is_there: bool = self.health()?.nodes.iter().any(|node| node.name == name);
             is_there
                 .then(|| self.cluster.cairn().args(["cluster", "remove", &name]).ok())

@@ -10,7 +10,7 @@ use cairn_backup::{
 };
 use serde_json::{Value, json};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use super::lost;
 use super::restore::{create, fill, taken};
 use crate::args::RestoreArgs;
@@ -67,7 +67,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         name: args.name.clone(),
         ..args.choice.filter()
     };
-    let found: Vec<Found> = newest(&repository, namespace, &filter, &args.without).map_err(told)?;
+    let found: Vec<Found> = newest(&repository, namespace, &filter, &args.without).map_err(to_cli_error)?;
     check_without(&repository, &args.without, &found)?;
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
@@ -81,7 +81,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         ));
     }
     if args.name.is_some() {
-        warn_of_other_claims(&repository, args, &claims).map_err(told)?;
+        warn_of_other_claims(&repository, args, &claims).map_err(to_cli_error)?;
     }
     for volume in &args.without {
         remark(&format!("volume {volume} is left out, as --without asks"));
@@ -99,14 +99,14 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         let new: String = format!("restored-{}", id.session);
         let made: Volume = match cluster.volume(&new) {
             Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
-            there => there.map_err(told).inspect(|_| {
+            there => there.map_err(to_cli_error).inspect(|_| {
                 remark(&format!("PVC {name}: volume {new} already exists, and keeps its data"));
             })?,
         };
         origin_of(&made)
             .filter(|origin| origin.backup == id)
             .ok_or_else(|| taken(&new))?;
-        cluster.keep_sector_size(&made, &labels).map_err(told)?;
+        cluster.keep_sector_size(&made, &labels).map_err(to_cli_error)?;
         if !args.no_wait {
             fill(&cluster, &repository, &made, args)?;
         }
@@ -125,7 +125,7 @@ fn check_without(repository: &Repository, without: &[String], found: &[Found]) -
     if without.is_empty() {
         return Ok(());
     }
-    let all: Matches = repository.matches(None, &Filter::default()).map_err(told)?;
+    let all: Matches = repository.matches(None, &Filter::default()).map_err(to_cli_error)?;
     let ids = all.candidates.iter().map(|one| &one.id).chain(all.missing.keys());
     let members = found.iter().flat_map(|found| &found.together);
     let known: BTreeSet<&String> = ids.map(|id| &id.volume).chain(members).collect();

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use cairn_api::units::ByteSize;
-use cairn_backup::copy::{
+use cairn_backup::replication::{
     self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, Rollback, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use super::lost;
 use crate::args::{CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
 use crate::error::{CliError, Kind};
@@ -26,7 +26,7 @@ fn open(job: &Job<'_>, path: &CopyPath, placement: Placement) -> Result<CopyWork
         placement,
         &job.targets.common.0,
     )
-    .map_err(told)
+    .map_err(to_cli_error)
 }
 
 fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliError> {
@@ -55,7 +55,7 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
         CopyCommand::Delete { path, force } => return delete(job, path, *force),
         CopyCommand::Release { volumes, yes } => return release(job, volumes, *yes),
     };
-    let status: Status = worker.report().map_err(told)?;
+    let status: Status = worker.report().map_err(to_cli_error)?;
     let lacks: Vec<String> = (status.lost_bytes.iter())
         .map(|(volume, bytes)| {
             format!(
@@ -94,7 +94,7 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
             interval_s: 60,
             fence_after_s: 0,
         },
-        false => worker.replicator().journal.role().map_err(told)?.settings,
+        false => worker.replicator().journal.role().map_err(to_cli_error)?.settings,
     };
     let settings: Settings = Settings {
         volumes: if args.volumes.is_empty() {
@@ -106,7 +106,7 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
         fence_after_s: args.fence_after.map_or(before.fence_after_s, |time| time.as_secs()),
     };
     if is_new {
-        worker.replicator().create(&settings).map_err(told)?;
+        worker.replicator().create(&settings).map_err(to_cli_error)?;
         remark(&format!(
             "Keep `cairn copy run {}/{}` running in both clusters.",
             args.path.target, args.path.name
@@ -116,7 +116,7 @@ fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<Cop
             .replicator()
             .configure(&settings)
             .and_then(|()| worker.replicator().guard())
-            .map_err(told)?;
+            .map_err(to_cli_error)?;
     }
     Ok(worker)
 }
@@ -127,9 +127,9 @@ fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Res
         let stepped: Result<(), Error> = worker.turn().and_then(|_turn| worker.step_with_repairs());
         // A failed step may have changed the role. The caller reports after one that has succeeded.
         if metrics_file.is_some() || !matches!(stepped, Ok(()) | Err(Error::Unavailable(_))) {
-            stepped.clone().and(publish(worker.report())).map_err(told)?;
+            stepped.clone().and(publish(worker.report())).map_err(to_cli_error)?;
         }
-        stepped.map_err(told)?;
+        stepped.map_err(to_cli_error)?;
     } else {
         let mut last: Option<Result<(), Error>> = None;
         worker.run(
@@ -171,8 +171,8 @@ fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
         Err(Error::Conflict(_)) => worker.replicator().step(false),
         stepped => stepped,
     };
-    stepped.map_err(|error| told(error).with_remedy("the same command, or `cairn copy run`, resumes it"))?;
-    let role: String = worker.status().map_err(told)?.role;
+    stepped.map_err(|error| to_cli_error(error).with_remedy("the same command, or `cairn copy run`, resumes it"))?;
+    let role: String = worker.status().map_err(to_cli_error)?.role;
     if !roles.contains(&role.as_str()) {
         return Err(CliError::new(
             Kind::Conflict,
@@ -184,13 +184,13 @@ fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
 }
 
 fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
-    let _turn: File = worker.turn().map_err(told)?;
+    let _turn: File = worker.turn().map_err(to_cli_error)?;
     worker.repair();
     worker.replicator().demote(force).map_err(|error| match error {
         Error::Conflict(_) if !force => {
-            told(error).with_remedy("on the primary, stop the volumes' clients first, or add --force")
+            to_cli_error(error).with_remedy("on the primary, stop the volumes' clients first, or add --force")
         }
-        error => told(error),
+        error => to_cli_error(error),
     })?;
     reach(&worker, &["Demoted", "Standby"]).map(|()| worker)
 }
@@ -217,8 +217,8 @@ fn warning(promotion: &Promotion) -> String {
 }
 
 fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, CliError> {
-    let _turn: File = worker.turn().map_err(told)?;
-    if let Some(promotion) = worker.replicator().prepare_promotion(force).map_err(told)? {
+    let _turn: File = worker.turn().map_err(to_cli_error)?;
+    if let Some(promotion) = worker.replicator().prepare_promotion(force).map_err(to_cli_error)? {
         if !promotion.is_lossless() {
             for volume in promotion.missing() {
                 remark(&format!(
@@ -227,9 +227,9 @@ fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, Cli
             }
             confirm(&warning(&promotion), yes)?;
         }
-        worker.replicator().promote(promotion).map_err(told)?;
+        worker.replicator().promote(promotion).map_err(to_cli_error)?;
     }
-    if let seconds @ 1.. = worker.replicator().journal.role().map_err(told)?.wait_s {
+    if let seconds @ 1.. = worker.replicator().journal.role().map_err(to_cli_error)?.wait_s {
         remark(&format!(
             "Waiting {} until the former primary is fenced.",
             span(seconds)
@@ -245,7 +245,7 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
     let repository: Repository = job.open(target)?;
     let mut copies: Vec<Status> = Vec::new();
     for name in if only.is_empty() {
-        Journal::names(&repository).map_err(told)?
+        Journal::names(&repository).map_err(to_cli_error)?
     } else {
         [only.to_owned()].into()
     } {
@@ -260,7 +260,7 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
         .status()
         {
             Err(Error::NotFound(_)) if only.is_empty() => {}
-            status => copies.push(status.map_err(told)?),
+            status => copies.push(status.map_err(to_cli_error)?),
         }
     }
     job.output.show(&CopyListView { copies })
@@ -268,8 +268,8 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
 
 fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
     let worker: CopyWorker = open(job, path, Placement::default())?;
-    let _turn: File = worker.turn().map_err(told)?;
-    let released: Vec<String> = Vec::from_iter(worker.replicator().delete(force).map_err(told)?);
+    let _turn: File = worker.turn().map_err(to_cli_error)?;
+    let released: Vec<String> = Vec::from_iter(worker.replicator().delete(force).map_err(to_cli_error)?);
     remark(&format!(
         "Release or delete the standby's volumes. `cairn backup collect {}` frees the space of the rounds.",
         path.target
@@ -282,7 +282,7 @@ fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
 
 fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError> {
     let (cluster, names): (Cluster, BTreeSet<String>) = (job.cluster()?, volumes.iter().cloned().collect());
-    let rollback: Option<Rollback> = copy::preview_release(&cluster, &names).map_err(told)?;
+    let rollback: Option<Rollback> = replication::preview_release(&cluster, &names).map_err(to_cli_error)?;
     if let Some(rollback) = rollback {
         for volume in &rollback.with_own_writes {
             remark(&format!(
@@ -295,9 +295,9 @@ fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError>
         "These volumes will no longer be copied, and both clusters may then write to theirs.",
         yes,
     )?;
-    let reset_to_unix_s: Option<u64> = copy::release(&cluster, &names).map_err(told)?;
+    let reset_to_unix_s: Option<u64> = replication::release(&cluster, &names).map_err(to_cli_error)?;
     for volume in volumes {
-        for snapshot in copy::diverged(&cluster, volume).unwrap_or_default() {
+        for snapshot in replication::diverged(&cluster, volume).unwrap_or_default() {
             remark(&format!(
                 "Snapshot {snapshot} keeps content that the volume no longer has."
             ));

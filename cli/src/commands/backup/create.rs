@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_backup::{Error, Made, Order, Repository, check_name, name_at, now_unix_s};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use super::lost;
 use crate::args::BackupCreateArgs;
 use crate::error::CliError;
@@ -24,7 +24,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         job.target(&args.to)?
             .location
             .require_locks(job.runtime, job.global.timeout)
-            .map_err(told)?;
+            .map_err(to_cli_error)?;
     }
     let order = Order {
         volumes: args
@@ -36,7 +36,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .name
             .clone()
             .map_or_else(|| free_name(&repository, &args.volumes), Ok)
-            .map_err(told)?,
+            .map_err(to_cli_error)?,
         locked_until_unix_s: args.lock.map(|time| now_unix_s() + time.as_secs()),
         bytes_per_s: args.rate.map(|rate| rate.0),
         keeps_existing: args.keep_existing,
@@ -46,11 +46,11 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         .cluster()?
         .back_up(&repository, &order, &|what, done, all| bar.say(what, done, all))
         .map_err(|error| match error {
-            Error::Unavailable(_) => told(error).with_remedy(format!(
+            Error::Unavailable(_) => to_cli_error(error).with_remedy(format!(
                 "the same command with --name {} resumes this backup",
                 order.name
             )),
-            error => told(error),
+            error => to_cli_error(error),
         })?;
     drop(bar);
     for Made { backup, is_new } in &made {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_backup::{BackupId, BackupPath, Cluster, Filter, IDLE_MAX, Repository};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
@@ -22,7 +22,7 @@ pub(super) fn delete(
     let mut meant: Vec<BackupId> = path
         .named_volume()
         .and_then(|volume| repository.to_delete(volume, &path.narrow(filter), is_forced))
-        .map_err(told)?;
+        .map_err(to_cli_error)?;
     if path.name.is_none() && !is_forced {
         return Err(CliError::new(
             Kind::Refused,
@@ -33,7 +33,7 @@ pub(super) fn delete(
     let mut view = CollectedView::default();
     let mut delete = repository.deleter();
     let free: Vec<BackupId> = if takes_asleep {
-        job.cluster()?.unneeded(meant.clone(), true).map_err(told)?
+        job.cluster()?.unneeded(meant.clone(), true).map_err(to_cli_error)?
     } else {
         Vec::new()
     };
@@ -45,7 +45,7 @@ pub(super) fn delete(
         } else {
             delete(id)
         };
-        deleted.map_err(told).map_err(|error| CliError {
+        deleted.map_err(to_cli_error).map_err(|error| CliError {
             what: format!("backup {id} is not deleted: {error}"),
             ..error
         })?;
@@ -75,7 +75,7 @@ pub(super) fn maintain(
     keep_woken: Option<Duration>,
 ) -> Result<u64, CliError> {
     match cluster.maintain(target, repository, keep_woken) {
-        Err(error @ cairn_backup::Error::Conflict(_)) => Err(told(error)),
+        Err(error @ cairn_backup::Error::Conflict(_)) => Err(to_cli_error(error)),
         Err(error) => {
             remark(&format!("warning: {error}"));
             Ok(0)
@@ -98,7 +98,7 @@ pub(super) fn collect(
         Ok(cluster) => maintain(&cluster, target, &repository, keep_woken)?,
         Err(_) => 0,
     };
-    let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(told)?;
+    let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(to_cli_error)?;
     drop(waiting);
     job.output.show(&CollectedView {
         deleted: Vec::new(),

@@ -6,7 +6,7 @@ use cairn_backup::{
     BackupId, BackupPath, Candidate, Error, Filter, Listed, Manifest, Matches, Origin, Repository, now_unix_s,
 };
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use super::lost;
 use crate::error::CliError;
 use crate::output::remark;
@@ -27,7 +27,7 @@ pub(super) fn list(job: &Job<'_>, path: Option<&BackupPath>, filter: &Filter) ->
     };
     let mut backups: Vec<ListedBackupView> = Vec::new();
     for path in path.map_or_else(all, |path| vec![path.clone()]) {
-        backups.append(&mut rows(&job.open(&path.target)?, &path, &path.narrow(filter)).map_err(told)?);
+        backups.append(&mut rows(&job.open(&path.target)?, &path, &path.narrow(filter)).map_err(to_cli_error)?);
     }
     job.output.show(&BackupListView { backups })
 }
@@ -77,11 +77,11 @@ pub(super) fn find(
 
 pub(super) fn show(job: &Job<'_>, path: &BackupPath, filter: &Filter) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let (id, manifest) = find(job, &repository, path, filter).map_err(told)?;
+    let (id, manifest) = find(job, &repository, path, filter).map_err(to_cli_error)?;
     let mut view = BackupView::made(&path.target, &id, &manifest);
     if let Some(listed) = repository
         .list(Some(&id.volume))
-        .map_err(told)?
+        .map_err(to_cli_error)?
         .iter()
         .find(|listed| listed.id == id)
     {
@@ -98,7 +98,7 @@ pub(super) fn verify(
     encrypted: Option<bool>,
 ) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let (id, manifest) = find(job, &repository, path, filter).map_err(told)?;
+    let (id, manifest) = find(job, &repository, path, filter).map_err(to_cli_error)?;
     let bar = ByteBar::start(manifest.data_bytes(), format!("verifying {id}"));
     let verified: Result<(), Error> = if restores {
         job.cluster()?
@@ -115,7 +115,7 @@ pub(super) fn verify(
             remark(&format!("warning: object {key} is missing or corrupt, too"));
         }
     }
-    verified.map_err(told)?;
+    verified.map_err(to_cli_error)?;
     if let Err(error) = repository.note_verified(&id, &manifest, now_unix_s()) {
         remark(&format!(
             "warning: the backup is intact, but the result cannot be recorded: {error}"

@@ -23,7 +23,7 @@ pub(super) struct Job<'a> {
 impl<'a> Job<'a> {
     pub(super) fn new(global: &'a GlobalArgs, runtime: &'a Handle) -> Result<Self, CliError> {
         let cluster: Result<Cluster, CliError> =
-            Cluster::connect(&Context::new(global)?.engines, runtime).map_err(told);
+            Cluster::connect(&Context::new(global)?.engines, runtime).map_err(to_cli_error);
         let targets = KnownTargets::new(
             contexts::path()?.with_file_name("backup-targets"),
             cluster.as_ref().ok().map(Cluster::id),
@@ -40,13 +40,13 @@ impl<'a> Job<'a> {
     pub(super) fn target(&self, name: &str) -> Result<Target, CliError> {
         self.targets
             .find(name)
-            .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))
+            .map_err(|error| to_cli_error(error).with_remedy("`cairn backup target add --help` says how to add one"))
     }
 
     pub(super) fn open(&self, target: &str) -> Result<Repository, CliError> {
         self.target(target)?
             .open(self.runtime, self.global.timeout)
-            .map_err(told)
+            .map_err(to_cli_error)
     }
 
     pub(super) fn cluster(&self) -> Result<Cluster, CliError> {
@@ -77,7 +77,7 @@ pub(super) fn credentials(provider: Provider) -> Option<Credentials> {
 }
 
 /// With its exit code.
-pub(super) fn told(error: Error) -> CliError {
+pub(super) fn to_cli_error(error: Error) -> CliError {
     let (kind, what): (Kind, String) = match error {
         Error::Damaged { .. } => {
             let remedy: &str = "recover a copy of that object, or take another backup (`cairn backup list`); the volume's next backup does not depend on it";

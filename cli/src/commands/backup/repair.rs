@@ -3,7 +3,7 @@
 use cairn_backup::{BackupId, Cluster, Error, Filter, Manifest, Origin, Repaired, Repository};
 
 use super::inspect;
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use crate::args::VolumeRepairArgs;
 use crate::error::CliError;
 use crate::output::remark;
@@ -11,16 +11,21 @@ use crate::views::{LostView, RepairView};
 
 pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliError> {
     let (repository, cluster): (Repository, Cluster) = (job.open(&args.from.target)?, job.cluster()?);
-    let (mut id, mut manifest) = inspect::find(job, &repository, &args.from, &args.choice.filter()).map_err(told)?;
-    let mut repaired: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
+    let (mut id, mut manifest) =
+        inspect::find(job, &repository, &args.from, &args.choice.filter()).map_err(to_cli_error)?;
+    let mut repaired: Repaired = cluster
+        .repair(&repository, &manifest, &args.name)
+        .map_err(to_cli_error)?;
     // The newest backups may lack the very blocks that are wanted.
     while repaired.lost.is_some()
         && args.from.name.is_none()
         && !manifest.lost.is_empty()
-        && let Some(earlier) = previous(&repository, &id, &manifest).map_err(told)?
+        && let Some(earlier) = previous(&repository, &id, &manifest).map_err(to_cli_error)?
     {
-        (manifest, id) = (repository.manifest(&earlier).map_err(told)?, earlier);
-        let more: Repaired = cluster.repair(&repository, &manifest, &args.name).map_err(told)?;
+        (manifest, id) = (repository.manifest(&earlier).map_err(to_cli_error)?, earlier);
+        let more: Repaired = cluster
+            .repair(&repository, &manifest, &args.name)
+            .map_err(to_cli_error)?;
         (repaired.bytes, repaired.lost) = (repaired.bytes + more.bytes, more.lost);
         repaired.unstored_bytes += more.unstored_bytes;
         repaired.corrupt_objects.extend(more.corrupt_objects);

@@ -2,11 +2,11 @@
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
 use cairn_api::spec::VolumeSpec;
-use cairn_backup::restore::{hold, is_whole, origin_of, under_key_or_default};
+use cairn_backup::restore::{is_whole, origin_of, pin, under_key_or_default};
 use cairn_backup::settings::of_backup;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Origin, Repository, check_name};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Origin, Pin, Repository, check_name};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use super::lost;
 use crate::args::RestoreArgs;
 use crate::error::{CliError, Kind};
@@ -17,7 +17,7 @@ use crate::views::{LackingView, RestoredView};
 const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --tenant, --encrypted and --key-name make another kind of volume than was backed up";
 
 pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &RestoreArgs) -> Result<(), CliError> {
-    check_name("volume", new).map_err(told)?;
+    check_name("volume", new).map_err(to_cli_error)?;
     let (repository, cluster): (Repository, Cluster) = (job.open(&path.target)?, job.cluster()?);
     let volume: Volume = match cluster.volume(new) {
         Err(Error::NotFound(_)) => create(
@@ -25,20 +25,20 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             &repository,
             (
                 &path.target,
-                &path.choose(&repository, &args.choice.filter()).map_err(told)?,
+                &path.choose(&repository, &args.choice.filter()).map_err(to_cli_error)?,
             ),
             new,
             args,
         )?,
         Ok(there) if is_whole(&there) => return Err(taken(new)),
-        there => there.map_err(told)?,
+        there => there.map_err(to_cli_error)?,
     };
     // The newest backup may have been another when this was begun, or be deleted by now.
-    let is_meant = |Hold { backup, .. }: &Hold| {
+    let is_meant = |Pin { backup, .. }: &Pin| {
         path.volume.as_ref() == Some(&backup.volume) && path.name.as_ref().is_none_or(|name| *name == backup.name)
     };
-    let origin: Hold = origin_of(&volume).filter(is_meant).ok_or_else(|| taken(new))?;
-    let manifest: Manifest = repository.held(&origin).map_err(told)?;
+    let origin: Pin = origin_of(&volume).filter(is_meant).ok_or_else(|| taken(new))?;
+    let manifest: Manifest = repository.pinned(&origin).map_err(to_cli_error)?;
     if !args
         .choice
         .filter()
@@ -48,7 +48,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     }
     cluster
         .keep_sector_size(&volume, &manifest.subject.labels)
-        .map_err(told)?;
+        .map_err(to_cli_error)?;
     if manifest.subject.cluster != cluster.id() {
         remark(&format!(
             "{} is a backup of another cluster, {}.",
@@ -90,14 +90,14 @@ pub(super) fn create(
     new: &str,
     args: &RestoreArgs,
 ) -> Result<Volume, CliError> {
-    let manifest = repository.manifest(id).map_err(told)?;
+    let manifest = repository.manifest(id).map_err(to_cli_error)?;
     // Nobody would see the restore fail.
     if args.no_wait {
-        repository.check_restorable(id, &manifest).map_err(told)?;
+        repository.check_restorable(id, &manifest).map_err(to_cli_error)?;
     }
     let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &manifest, &args.settings.0);
     let attempt = |key_name: &str| {
-        let (hold, warning): (Hold, Option<String>) = hold(repository, id)?;
+        let (pin, warning): (Pin, Option<String>) = pin(repository, id)?;
         warning.inspect(|warning| remark(&format!("warning: {warning}")));
         let named: VolumeSpec = VolumeSpec {
             key_name: Some(key_name.to_owned()),
@@ -107,15 +107,15 @@ pub(super) fn create(
             restore_bytes: manifest.data_bytes(),
             ..named.creation(new, &inherited)
         };
-        cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted)
+        cluster.create_from(repository, &pin, format!("{target}/{id}"), wanted)
     };
     let own: &str = inherited.key_name.as_deref().unwrap_or_default();
     let made: Volume = named
         .key_name
         .as_deref()
         .map_or_else(|| under_key_or_default(own, attempt), attempt)
-        .map_err(|error| told(error).with_remedy(OTHER_KIND))?;
-    let made: Volume = cluster.complete(made, &named).map_err(told)?;
+        .map_err(|error| to_cli_error(error).with_remedy(OTHER_KIND))?;
+    let made: Volume = cluster.complete(made, &named).map_err(to_cli_error)?;
     let mut lacking: VolumeSpec = inherited.changes_from(&VolumeSpec::from(&made));
     if lacking.key_name.take().is_some() && !own.is_empty() {
         remark(&format!(
@@ -161,7 +161,7 @@ pub(super) fn fill(
     };
     fill(cluster, repository, volume, &|what, done, all| bar.say(what, done, all)).map_err(|error| {
         let how: &str = match error {
-            Error::NotFound(_) => return told(error),
+            Error::NotFound(_) => return to_cli_error(error),
             Error::Damaged { .. } => "with --salvage to read what is intact",
             _ => "to resume",
         };
@@ -169,6 +169,9 @@ pub(super) fn fill(
             "{error} (volume '{}' is not fully restored, and its reads wait: retry {how}, or delete it)",
             volume.name
         );
-        CliError { what, ..told(error) }
+        CliError {
+            what,
+            ..to_cli_error(error)
+        }
     })
 }

@@ -7,7 +7,7 @@ use cairn_api::control::{SleepOrder, Volume};
 use cairn_backup::restore::{attend, is_whole, origin_of};
 use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Repository, SCRUB_DAYS, now_unix_s};
 
-use super::job::{Job, told};
+use super::job::{Job, to_cli_error};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
@@ -39,13 +39,13 @@ fn target_of(volume: &Volume) -> Option<&str> {
 
 pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
-    let volume: Volume = cluster.volume(name).map_err(told)?;
+    let volume: Volume = cluster.volume(name).map_err(to_cli_error)?;
     if volume.asleep && target.is_none_or(|target| target_of(&volume) == Some(target)) {
         return show(job, &volume);
     }
     let mut order: SleepOrder = cluster
         .plan_sleep(Some(name))
-        .map_err(told)?
+        .map_err(to_cli_error)?
         .due
         .pop()
         .unwrap_or_default();
@@ -62,7 +62,7 @@ pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(
         .put_to_sleep(&job.open(&order.target)?, &order, &|what, done, all| {
             bar.say(what, done, all);
         })
-        .map_err(told)?;
+        .map_err(to_cli_error)?;
     drop(bar);
     show(job, &asleep)
 }
@@ -70,13 +70,13 @@ pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(
 pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
     // A sleep cannot be resumed, so it must not end unless this command can read the backup.
-    let found: Volume = cluster.volume(name).map_err(told)?;
+    let found: Volume = cluster.volume(name).map_err(to_cli_error)?;
     if found.asleep
-        && let Some((target, hold)) = target_of(&found).zip(origin_of(&found))
+        && let Some((target, pin)) = target_of(&found).zip(origin_of(&found))
     {
-        job.open(target)?.held(&hold).map_err(told)?;
+        job.open(target)?.pinned(&pin).map_err(to_cli_error)?;
     }
-    let volume: Volume = cluster.wake(name).map_err(told)?;
+    let volume: Volume = cluster.wake(name).map_err(to_cli_error)?;
     if let Some(target) = target_of(&volume) {
         let repository: Repository = job.open(target)?;
         remark(&format!(
@@ -85,9 +85,9 @@ pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
         let bar: ByteBar = ByteBar::start(volume.size_bytes, format!("restoring {name}"));
         cluster
             .fill(&repository, &volume, &|what, done, all| bar.say(what, done, all))
-            .map_err(told)?;
+            .map_err(to_cli_error)?;
     }
-    show(job, &cluster.volume(name).map_err(told)?)
+    show(job, &cluster.volume(name).map_err(to_cli_error)?)
 }
 
 pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliError> {
@@ -125,8 +125,12 @@ fn maintain(
     super::delete::maintain(cluster, target, repository, keep_woken)?;
     let collected: Result<Collected, Error> = cairn_backup::collect(repository, IDLE_MAX, false);
     let share: u8 = u8::try_from(now_unix_s() / MAINTENANCE_PAUSE.as_secs() % u64::from(SCRUB_DAYS)).unwrap_or(0);
-    let damage: Vec<Error> = repository.scrub(share, SCRUB_DAYS).map_err(told)?;
-    damage.into_iter().next().map_or(collected.map(drop), Err).map_err(told)
+    let damage: Vec<Error> = repository.scrub(share, SCRUB_DAYS).map_err(to_cli_error)?;
+    damage
+        .into_iter()
+        .next()
+        .map_or(collected.map(drop), Err)
+        .map_err(to_cli_error)
 }
 
 pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), CliError> {
@@ -159,7 +163,7 @@ pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), C
                     cluster
                         .put_to_sleep(&job.open(&order.target)?, &order, &|_, _, _| {})
                         .map(drop)
-                        .map_err(told)
+                        .map_err(to_cli_error)
                 },
             );
         }

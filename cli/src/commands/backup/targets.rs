@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf, absolute};
 use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target, check_name};
 use cairn_tls::pem;
 
-use super::job::{Job, credentials, told};
+use super::job::{Job, credentials, to_cli_error};
 use crate::args::{IdentityKind, StoreKind, TargetAddArgs};
 use crate::contexts;
 use crate::error::{CliError, Kind};
@@ -92,7 +92,7 @@ fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError
             format!("write {kind} before it"),
         ));
     }
-    let bucket = Bucket::parse(provider, &args.place, &args.region, args.endpoint.as_deref()).map_err(told)?;
+    let bucket = Bucket::parse(provider, &args.place, &args.region, args.endpoint.as_deref()).map_err(to_cli_error)?;
     let given: Option<Credentials> = match args.identity {
         Some(IdentityKind::Workload) => Some(Identity::Workload.into()),
         Some(IdentityKind::Instance) => Some(Identity::Instance.into()),
@@ -149,7 +149,7 @@ fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
 
 pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     let name: &str = &args.name;
-    check_name("target", name).map_err(told)?;
+    check_name("target", name).map_err(to_cli_error)?;
     let location: Location = location(args)?;
     let known: Option<Target> = job.targets.own.load(name).ok();
     match (&known, &location) {
@@ -169,7 +169,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 .is_ok_and(|mut all| all.next().is_some()) => {}
         (Some(known), Location::Dir(_)) => {
             if let Err(absent @ Error::Unavailable(_)) = known.open(job.runtime, job.global.timeout) {
-                return Err(told(absent).with_remedy(format!(
+                return Err(to_cli_error(absent).with_remedy(format!(
                     "for a new repository there, `cairn backup target remove {name}` first"
                 )));
             }
@@ -189,11 +189,11 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         job.runtime,
         job.global.timeout,
     )
-    .map_err(told)?;
+    .map_err(to_cli_error)?;
     warnings
         .iter()
         .for_each(|warning| remark(&format!("warning: {warning}")));
-    job.targets.own.save(name, &target).map_err(told)?;
+    job.targets.own.save(name, &target).map_err(to_cli_error)?;
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
         created,
@@ -203,7 +203,11 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
 
 pub(super) fn add_key(job: &Job<'_>, name: &str, file: &Path) -> Result<(), CliError> {
     let target: Target = job.target(name)?;
-    let add = |keeper: &dyn KeyKeeper| target.add_key(keeper, job.runtime, job.global.timeout).map_err(told);
+    let add = |keeper: &dyn KeyKeeper| {
+        target
+            .add_key(keeper, job.runtime, job.global.timeout)
+            .map_err(to_cli_error)
+    };
     if file == Path::new("-") {
         return add(&StandardOutput);
     }
@@ -238,7 +242,7 @@ pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result
     super::sleep::refuse_if_needed(job, name)?;
     let target: Option<Target> = job.target(name).ok();
     if let Some(target) = &target {
-        let file: PathBuf = job.targets.common.retire(name, target).map_err(told)?;
+        let file: PathBuf = job.targets.common.retire(name, target).map_err(to_cli_error)?;
         remark(&format!(
             "The repository's key stays in {}. Delete that file only if you have the recovery key.",
             file.display()
@@ -247,7 +251,7 @@ pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result
     job.targets
         .holder(name)
         .and_then(|holder| holder.remove(name))
-        .map_err(told)?;
+        .map_err(to_cli_error)?;
     let is_in_use = |target: &Target| {
         let names = job.targets.names();
         names
@@ -257,7 +261,7 @@ pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result
     if let Some(target) = target.filter(|target| !keeps_snapshots && !is_in_use(target))
         && let Err(error) = job
             .cluster()
-            .and_then(|cluster| cluster.forget_target(&target).map_err(told))
+            .and_then(|cluster| cluster.forget_target(&target).map_err(to_cli_error))
     {
         remark(&format!(
             "warning: its snapshots, backup-{:.8}-…, stay: {error}",

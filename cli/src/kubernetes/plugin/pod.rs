@@ -16,7 +16,7 @@ use crate::kubernetes::kubectl::{Kubectl, cannot_run, name, text};
 /// After so long the next pod is tried beside those that have not answered yet.
 const STAGGER: Duration = Duration::from_secs(3);
 /// How long the last one is waited for.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const TRIED_MAX: usize = 8;
 const ON_BEHALF_OF: &str = "--on-behalf-of";
 
@@ -48,7 +48,7 @@ impl Pod {
                 waiting += 1;
             }
             let is_last: bool = probes.len() == pods.len();
-            match answers.recv_timeout(if is_last { PATIENCE } else { STAGGER }) {
+            match answers.recv_timeout(if is_last { TIMEOUT } else { STAGGER }) {
                 Ok((index, Ok(help))) => found = Some((index, help)),
                 Ok((_, Err(why))) => (waiting, refusal) = (waiting - 1, format!(": {why}")),
                 Err(_) if is_last => break,

@@ -27,7 +27,7 @@ const PLAN: &str = "plan.json";
 const ABORT: &str = "abort";
 const NETWORK: &str = "network";
 /// How long each step of a request waits for a file server. The kubelet waits two minutes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Plan {
@@ -113,12 +113,12 @@ impl Clients {
         let network: Network = Network::create().await?;
         network.pin(&dir.join(NETWORK))?;
         let forwarder: Arc<Forwarder> = self.forward(network, plan).await?;
-        let _connection = timeout(PATIENCE, forwarder.route.connect())
+        let _connection = timeout(TIMEOUT, forwarder.route.connect())
             .await
             .map_err(|_| forwarder.route.unavailable())?;
         let (hostname, staging): (String, PathBuf) = (plan.hostname.clone(), plan.staging.clone());
         let mut mounting = pin!(forwarder.network.run(move || mount_nfs(&hostname, &staging, &flags)));
-        if let Ok(mounted) = timeout(PATIENCE, &mut mounting).await {
+        if let Ok(mounted) = timeout(TIMEOUT, &mut mounting).await {
             mounted.map_err(|error| Status::failed_precondition(error.to_string()))?;
             if let Err(error) = read_ahead(&plan.staging) {
                 tracing::warn!(%error, "cannot raise the readahead of an NFS mount");
@@ -130,7 +130,7 @@ impl Clients {
         Err(forwarder.route.unavailable())
     }
 
-    /// Without a file server, what no pod has flushed or closed is dropped after [`PATIENCE`].
+    /// Without a file server, what no pod has flushed or closed is dropped after [`TIMEOUT`].
     pub(super) async fn unstage(&self, volume: &str, staging: &Path) -> io::Result<()> {
         if mounts::at(staging)?.is_some() {
             let path: PathBuf = staging.to_owned();
@@ -139,7 +139,7 @@ impl Clients {
                 // A request for statistics may be under way.
                 mounts::unmount(&path).or_else(|_| Ok(umount2(&path, MntFlags::MNT_DETACH)?))
             }));
-            if let Ok(unmounted) = timeout(PATIENCE, &mut unmounting).await {
+            if let Ok(unmounted) = timeout(TIMEOUT, &mut unmounting).await {
                 unmounted?;
             } else {
                 tracing::warn!(volume, "unmounting without a file server");

@@ -35,7 +35,7 @@ use tonic::Status;
 use super::NodeService;
 use crate::capability::Use;
 use crate::settings::Sharing;
-use client::{Clients, PATIENCE, Plan};
+use client::{Clients, Plan, TIMEOUT};
 use forwarder::Forwarder;
 use peers::Peers;
 use server::Servers;
@@ -166,7 +166,7 @@ impl Shares {
     ) -> Result<(), Status> {
         let forwarder: Arc<Forwarder> = self.connected(&volume)?;
         let publishing = network::on_thread(move || client::publish(&staging, &target, is_read_only));
-        Ok(timeout(PATIENCE, publishing)
+        Ok(timeout(TIMEOUT, publishing)
             .await
             .map_err(|_| forwarder.route.unavailable())??)
     }

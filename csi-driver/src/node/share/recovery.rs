@@ -17,7 +17,7 @@ use crate::names;
 
 const PREFIX: &str = "cairn-";
 /// A client that is slower to answer keeps its record.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name of a new mount. Ganesha counts reclaims, not clients: a second mount under one name would end the grace period early.
 pub(super) fn new_hostname(node: &str) -> String {
@@ -89,7 +89,7 @@ pub(super) async fn abandoned(peers: &Arc<Peers>, nodes: &[Peer], volume: &str, 
             let is_abandoned: bool = match client {
                 // With `nfs4_unique_id` set, the name is in hexadecimal, and its node unknown.
                 None => name.contains(PREFIX),
-                Some(client) => match timeout(PATIENCE, peers.ask(&client, &request)).await {
+                Some(client) => match timeout(TIMEOUT, peers.ask(&client, &request)).await {
                     Ok(Ok((Answer::Mounted(hostname), _))) => hostname.is_none_or(|hostname| !name.contains(&hostname)),
                     Ok(Err(error)) => {
                         !client.is_engine_up

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cairn_api::labels::CLAIM;
 use cairn_backup::Cluster;
-use cairn_backup::copy::{MANIFEST_NOTE, Round};
+use cairn_backup::replication::{MANIFEST_NOTE, Round};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::Api;
 use serde_json::{Value, json};

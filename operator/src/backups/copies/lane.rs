@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_backup::copy::{CopyWorker, Phase, Replicator, Settings, Status, VolumeState};
+use cairn_backup::replication::{CopyWorker, Phase, Replicator, Settings, Status, VolumeState};
 use cairn_backup::{Error, Result};
 
 const RETIRE_PAUSE: Duration = Duration::from_secs(15);

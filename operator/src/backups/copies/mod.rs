@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cairn_api::units::parse_time;
-use cairn_backup::copy::{CopyWorker, Placement, Settings, Status};
+use cairn_backup::replication::{CopyWorker, Placement, Settings, Status};
 use cairn_backup::{Cluster, Location, Target, now_unix_s};
 use futures::future::join_all;
 use kube::ResourceExt as _;
@@ -24,7 +24,7 @@ use crate::context::write_status;
 use crate::crds::{InitialRole, VolumeCopy, VolumeCopyStatus};
 
 /// A step that fails is soon repeated.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lane, and what it was started with.
 type Running = Option<(Lane, (Location, Placement))>;
@@ -135,7 +135,7 @@ async fn reconcile(
             pod.files.0.clone(),
         );
         let worker: CopyWorker = blocking(move |runtime| {
-            CopyWorker::new(&cluster, target.open(runtime, PATIENCE)?, &name, placement, &folder)
+            CopyWorker::new(&cluster, target.open(runtime, TIMEOUT)?, &name, placement, &folder)
         })
         .await?;
         *running = Some((

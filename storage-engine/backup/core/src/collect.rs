@@ -6,13 +6,13 @@
 //!    either the session avoids all condemned objects, or the collector waits for it. A session that is idle for too long gets a tombstone,
 //!    and cannot commit.
 //! 3. From then on, while the generation exists, no new manifest references a condemned object. The collector reads all manifests and
-//!    holds, spares what they reference, checks that the generation still exists, and deletes the remaining objects and then the
+//!    pins, spares what they reference, checks that the generation still exists, and deletes the remaining objects and then the
 //!    generation. One that is locked stays, and is finished again by each collection.
 //!
 //! An object that no manifest references after step 2 is never referenced again: a session reuses objects only from manifests and open
 //! sessions, which it reads after it has begun. So a deletion may be delayed arbitrarily, and any collector can finish any generation.
 //!
-//! A listing may lack objects that are there. So whatever keeps data is written twice, in different folders (`receipts`, `holds`), and
+//! A listing may lack objects that are there. So whatever keeps data is written twice, in different folders (`receipts`, `pins`), and
 //! nothing is deleted without a record that releases it (`evidence`).
 //!
 //! The store must not replay a creation after the object was created *and deleted* by someone else.
@@ -24,9 +24,9 @@ use serde::Serialize;
 use crate::error::{Error, Result, if_intact, twice};
 use crate::evidence::{Evidence, Live};
 use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, Origin};
-use crate::holds::Hold;
 use crate::mutation::Mutation;
 use crate::notes::note;
+use crate::pins::Pin;
 use crate::receipts::{deletion, receipt, unless_refused};
 use crate::repository::Repository;
 use crate::sightings::Look;
@@ -115,7 +115,7 @@ impl Repository {
         self.drop_deletions(&deleted, kept)?;
         self.drop_notes()?;
         self.drop_sightings()?;
-        report.holds = self.holds()?.keys().map(ToString::to_string).collect();
+        report.holds = self.pins()?.keys().map(ToString::to_string).collect();
         Ok(report)
     }
 
@@ -135,9 +135,9 @@ impl Repository {
             limit_s: HOLD_MAX_S,
             ..collection.look
         };
-        for (hold, since_unix_s) in self.holds()? {
-            if hold != Hold::of_sleep(&hold.backup) && self.is_abandoned(hold.id, 0, Some(since_unix_s), look)? {
-                self.delete_all(hold.keys().into_iter())?;
+        for (pin, since_unix_s) in self.pins()? {
+            if pin != Pin::of_sleep(&pin.backup) && self.is_abandoned(pin.id, 0, Some(since_unix_s), look)? {
+                self.delete_all(pin.keys().into_iter())?;
             }
         }
         Ok(())

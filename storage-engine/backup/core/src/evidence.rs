@@ -110,8 +110,8 @@ impl Repository {
     }
 
     pub(crate) fn spare_held(&self, condemned: &mut Generation) -> Result<()> {
-        for hold in self.holds()?.keys().filter(|_| !Mutation::HoldIgnored.is_on()) {
-            if let Some(manifest) = self.manifest_of_hold(hold)? {
+        for pin in self.pins()?.keys().filter(|_| !Mutation::HoldIgnored.is_on()) {
+            if let Some(manifest) = self.manifest_of_pin(pin)? {
                 condemned.spare(&manifest);
             }
         }

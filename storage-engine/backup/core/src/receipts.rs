@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, Manifest, Origin, TOMBSTONE};
-use crate::holds::Hold;
 use crate::notes::note;
+use crate::pins::Pin;
 use crate::repository::{Repository, folder};
 use crate::store::{Object, Span};
 
@@ -174,7 +174,7 @@ impl Repository {
 
     /// Deletes the backup of a sleep, which no volume may need any more.
     pub fn delete_after_sleep(&self, id: &BackupId) -> Result<()> {
-        self.release(&Hold::of_sleep(id))?;
+        self.release(&Pin::of_sleep(id))?;
         self.delete_one(id, &mut false)
     }
 

@@ -112,10 +112,7 @@ impl Repository {
         }
         match self.backups(Some(&id.volume)) {
             Ok(backups)
-                if backups.contains(id)
-                    || self
-                        .holds()
-                        .is_ok_and(|holds| holds.keys().any(|hold| hold.backup == *id)) =>
+                if backups.contains(id) || self.pins().is_ok_and(|pins| pins.keys().any(|pin| pin.backup == *id)) =>
             {
                 // Who may only read learns of the damage all the same.
                 let _ = self.note_damage(&error, id.session);

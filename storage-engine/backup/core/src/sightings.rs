@@ -1,4 +1,4 @@
-//! Detects abandoned backup sessions and holds without trusting a clock.
+//! Detects abandoned backup sessions and pins without trusting a clock.
 //!
 //! Each check writes an empty object, a *sighting*. Only the store's own timestamps are compared, and no gap between
 //! two of them counts for more than half of the time limit. So a clock that is wrong, or that jumps once by any amount,
@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 use crate::format::{BackupId, Id};
-use crate::holds::Hold;
+use crate::pins::Pin;
 use crate::repository::Repository;
 use crate::store::Object;
 
@@ -63,7 +63,7 @@ impl Repository {
     /// For the backup of a sleep that the caller's cluster does not need: whether no other has needed it for the whole limit. A copy
     /// of that cluster may. No volume sleeps in a backup that is not held.
     pub fn has_stayed_unneeded(&self, id: &BackupId, look: Look) -> Result<bool> {
-        Ok(self.manifest_of_hold(&Hold::of_sleep(id))?.is_none()
+        Ok(self.manifest_of_pin(&Pin::of_sleep(id))?.is_none()
             || self.is_abandoned(id.session, UNNEEDED, None, look)?)
     }
 
@@ -74,7 +74,7 @@ impl Repository {
         self.delete_all(keys.into_iter())
     }
 
-    /// Deletes those of sessions and holds that have ended.
+    /// Deletes those of sessions and pins that have ended.
     pub(crate) fn drop_sightings(&self) -> Result<()> {
         let all: BTreeSet<(Id, String)> = self.scan("sightings/", |object: Object| {
             Some((Id::parse(object.key.split('/').nth(1)?)?, object.key))
@@ -82,7 +82,7 @@ impl Repository {
         if all.is_empty() {
             return Ok(());
         }
-        let mut going_on: BTreeSet<Id> = self.holds()?.into_keys().map(|hold| hold.id).collect();
+        let mut going_on: BTreeSet<Id> = self.pins()?.into_keys().map(|pin| pin.id).collect();
         going_on.extend(self.sessions(None)?.0.iter().map(|session| session.id.session));
         self.delete_all(
             all.into_iter()

@@ -7,7 +7,7 @@ use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_backup_core::backup::Committed;
 use cairn_backup_core::format::{BackupId, Digest, Lost};
-use cairn_backup_core::{Error, Hold, Repository, Result};
+use cairn_backup_core::{Error, Pin, Repository, Result};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress};
@@ -150,8 +150,8 @@ impl Cluster {
             delete_unless_locked(repository, &id)?;
         }
         refuse_losses(&order.volume, &manifest.lost)?;
-        let hold: Hold = Hold::of_sleep(&id);
-        repository.hold(&hold, &manifest)?;
+        let pin: Pin = Pin::of_sleep(&id);
+        repository.pin(&pin, &manifest)?;
         repository.verify(&id, &manifest, &|done| progress("verifying", done, id.size_bytes))?;
         // Taken anew if another backup has pruned it. The engines refuse the sleep if anybody could write since the order.
         let snapshot: api::Snapshot = self
@@ -171,10 +171,10 @@ impl Cluster {
         repository.note_verified(&id, &manifest, crate::now_unix_s())?;
         self.yield_to_backups(repository, &order.volume)?;
         // Another cluster may have deleted it during the verification.
-        repository.hold(&hold, &manifest)?;
+        repository.pin(&pin, &manifest)?;
         let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
             order: Some(order.clone()),
-            source_backup: hold.to_string(),
+            source_backup: pin.to_string(),
             restore_bytes: manifest.data_bytes(),
             abandon: false,
         };

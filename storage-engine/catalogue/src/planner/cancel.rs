@@ -18,7 +18,7 @@ use crate::group::Group;
 use crate::member_changes::{MemberChanges, ReplicaMove};
 
 /// How long a newcomer's disk may be missing before its move is called off: a restart of its engine takes less.
-const NEWCOMER_PATIENCE: Duration = Duration::from_secs(60);
+const NEWCOMER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Planner {
     /// The cancellation that is due for the group, if the catalogue takes it.
@@ -76,7 +76,7 @@ impl Planner {
         let is_missing: bool = self
             .missing
             .get(&new.disk)
-            .is_some_and(|since| now >= *since + NEWCOMER_PATIENCE);
+            .is_some_and(|since| now >= *since + NEWCOMER_TIMEOUT);
         if is_missing || needs::evicts(targets.catalogue, group, new).is_some() {
             return Some("the new replica's disk is missing, or is to be emptied");
         }

@@ -11,7 +11,7 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_format::peer::GatewayResult;
 
 use super::base::{MapRead, Query};
-use super::{ReadPurpose, Shared};
+use super::{DiskContext, ReadPurpose};
 use crate::event::IoId;
 use crate::ring::Ring;
 use crate::time::Timestamp;
@@ -44,7 +44,7 @@ impl BackgroundReads {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// The next background read, if it may start now.
     pub(crate) fn next_background_read(&mut self) -> Option<MapRead> {
         if self.now < self.background_deadline()?

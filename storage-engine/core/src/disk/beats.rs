@@ -20,7 +20,7 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, Term};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 
 use super::fitness::Fitness;
-use super::{Room, Shared};
+use super::{DiskContext, Room};
 use crate::time::Timestamp;
 
 /// The group that these messages name.
@@ -157,7 +157,7 @@ pub(super) const fn blank(kind: RaftKind, session: u64) -> RaftMessage {
     }
 }
 
-impl Shared {
+impl DiskContext {
     fn peer(&mut self, disk: DiskId) -> &mut Peer {
         if self.beats.peers.entry(disk).or_default().epoch == 0 {
             self.beats.begin_session(disk, self.config.seed);

@@ -17,7 +17,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 
-use super::Shared;
+use super::DiskContext;
 use super::beats::blank;
 use crate::time::Timestamp;
 
@@ -88,7 +88,7 @@ impl Congestion {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// A frame from this peer arrives slowly or, without `is_receiving`, one to it does.
     pub(crate) fn note_congestion(&mut self, disk: DiskId, is_receiving: bool) {
         if !self.links.is_up(disk) {

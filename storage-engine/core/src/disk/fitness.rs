@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_api::ids::{LogIndex, Term};
 use cairn_format::peer::RaftMessage;
 
-use super::Shared;
+use super::DiskContext;
 
 /// A disk of an earlier release says only whether it avoids leading.
 #[derive(Clone, Copy, Default)]
@@ -27,7 +27,7 @@ impl Fitness {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Whether the groups that are led here should get other leaders.
     pub(crate) fn sheds_leadership(&self) -> bool {
         self.avoids_leading || self.draining || self.latency.is_stalled(self.now)

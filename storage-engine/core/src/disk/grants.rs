@@ -12,7 +12,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 
-use super::Shared;
+use super::DiskContext;
 use super::beats::blank;
 use super::links::LIGHT_BYTES_MAX;
 use crate::time::Timestamp;
@@ -35,7 +35,7 @@ pub(crate) struct Grants {
     due: Timestamp,
 }
 
-impl Shared {
+impl DiskContext {
     /// A peer has sent so much payload in one frame.
     pub(super) fn note_payload(&mut self, from: DiskId, bytes: usize) {
         if bytes >= COUNTED_BYTES_MIN && self.grants.senders.insert(from, self.now).is_none() {

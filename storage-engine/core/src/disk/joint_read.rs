@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_api::units::BLOCK_BYTES;
 
-use super::{ReadPurpose, Shared};
+use super::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::map::DiskRun;
 
@@ -50,7 +50,7 @@ impl JointPlaces {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Reads pieces for a replica that catches up. Returns the number of reads.
     pub(crate) fn read_jointly(
         &mut self,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_api::ids::{DiskId, GroupId};
 
-use super::Shared;
+use super::DiskContext;
 use super::congestion::Congestion;
 use super::send_queue::SEND_BYTES_MAX;
 use crate::time::Timestamp;
@@ -160,7 +160,7 @@ impl Link {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// The window to a disk that has not asked for less.
     pub(crate) const fn window_bytes_max(&self) -> usize {
         self.config.limits.link_bytes_max / WINDOWS_PER_LINK

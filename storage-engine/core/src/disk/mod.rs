@@ -4,7 +4,7 @@ pub(crate) mod background;
 pub(crate) mod base;
 pub(crate) mod beats;
 pub(crate) mod congestion;
-pub(crate) mod disorder;
+pub(crate) mod defrag;
 pub(crate) mod fitness;
 pub(crate) mod grants;
 pub(crate) mod joint_read;
@@ -32,7 +32,7 @@ use cairn_format::peer::{
 use crate::config::CoreConfig;
 use crate::disk::background::BackgroundReads;
 use crate::disk::base::MapRead;
-use crate::disk::disorder::Disorder;
+use crate::disk::defrag::DefragTracker;
 use crate::disk::joint_read::JointPlaces;
 use crate::disk::latency::Latency;
 use crate::disk::links::Links;
@@ -252,7 +252,7 @@ pub(crate) struct MapFootprint {
 }
 
 /// Shared state; see the module.
-pub(crate) struct Shared {
+pub(crate) struct DiskContext {
     pub(crate) config: CoreConfig,
     pub(crate) seeded: Seeded,
     pub(crate) now: Timestamp,
@@ -273,7 +273,7 @@ pub(crate) struct Shared {
     /// The cold segment that is being filled.
     pub(crate) cold_segment: Option<u32>,
     /// What is worth being put in order.
-    pub(crate) disorder: Disorder,
+    pub(crate) defrag: DefragTracker,
     pub(crate) links: Links,
     grants: grants::Grants,
     /// Durable payload that leaders keep in memory for followers that wait for a window.
@@ -319,7 +319,7 @@ pub fn message_bytes(message: &PeerMessage) -> usize {
     message.payload_bytes() + body_bytes_estimate(message)
 }
 
-impl Shared {
+impl DiskContext {
     pub(crate) fn new(
         config: CoreConfig,
         seeded: Seeded,
@@ -344,7 +344,7 @@ impl Shared {
             retired: RetiredMaps::default(),
             checkpointed: CheckpointChunks::default(),
             cold_segment: None,
-            disorder: Disorder::default(),
+            defrag: DefragTracker::default(),
             links: Links::default(),
             grants: grants::Grants::default(),
             retained_bytes: 0,

@@ -43,7 +43,7 @@ use cairn_format::table::PagePlace;
 
 use crate::disk::lookups::{KnownParts, Lookup};
 use crate::disk::recent_misses::RecentMisses;
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DiskFault, ReadRange};
 use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, Leaf, LeafId, Missing, Weight, WeightChange, patch_slots_max,
@@ -435,7 +435,7 @@ impl Pager {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Reads what is missing of a group's map, as much at once as may be.
     pub(crate) fn load(&mut self, group: GroupId, map: &BlockMap, missing: Missing) {
         for page in self.pager.begin(group, map, missing) {

@@ -6,7 +6,7 @@ use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_format::peer::{GatewayOp, PeerMessage};
 
 use crate::disk::base::MapRead;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{Command, CommandId};
 use crate::map::{Maps, Missing};
 
@@ -44,7 +44,7 @@ impl PostponedQueue {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Something needs these leaves of a group's map.
     pub(crate) fn postpone(&mut self, again: Postponed, group: GroupId, missing: Missing) {
         self.postponed.fresh.push((again, group, missing));

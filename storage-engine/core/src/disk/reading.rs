@@ -12,7 +12,7 @@ use std::time::Duration;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::IoId;
 use crate::fair::FairQueue;
 use crate::pace::throttle::Kind;
@@ -104,7 +104,7 @@ impl Reading {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Starts a read, now or when it is its group's turn.
     pub(crate) fn read_in_turn(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
         let waiting = Waiting {

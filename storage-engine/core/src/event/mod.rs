@@ -4,9 +4,9 @@
 //! once, and carries out the effects in order. Group commit lives in that rhythm: everything handed over before one
 //! `poll` may share a frame. A driver that can send meanwhile calls the halves of `poll`, `Core::answer` and `Core::settle`.
 
+mod attachment;
 mod changes;
 mod decryption;
-mod handing;
 mod history;
 mod hold;
 mod lost;
@@ -31,10 +31,10 @@ use cairn_format::peer::PeerMessage;
 use crate::map::{HeadSpace, SnapshotSpace};
 use crate::membership::{Membership, replica_last};
 
+pub(crate) use self::attachment::term_of;
+pub use self::attachment::{AttachmentChange, Writer};
 pub use self::changes::{ChangesPart, ChangesRequest};
 pub use self::decryption::Decryption;
-pub(crate) use self::handing::term_of;
-pub use self::handing::{Handing, Writer};
 pub use self::history::{HistoryStatus, HistoryStep};
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
 pub use self::lost::{LostBlocks, LostRange, RepairStep};
@@ -247,7 +247,7 @@ pub enum Command {
         /// The volume, with its members.
         spec: GroupSpec,
         /// What is asked for.
-        handing: Handing,
+        change: AttachmentChange,
     },
     /// Open the disk for writing: the answer to [`Report::AsksToOpen`].
     Open,

@@ -5,7 +5,7 @@
 //! it when the last of them disconnects.
 //!
 //! A named client ([`ClientId`]) is a separate holder in each of its generations. The control plane hands it the volume with a
-//! committed entry ([`Handing`]), and its gateway only ever *renews* that attachment. Once the volume is handed to the next generation
+//! committed entry ([`AttachmentChange`]), and its gateway only ever *renews* that attachment. Once the volume is handed to the next generation
 //! or to another holder, no write that the old one left in any socket can take effect. No generation is handed out twice, so no later
 //! request can make it the holder again. The gateway does not detach when a named client disconnects, so that it can reconnect. If it
 //! does not, it counts as gone after the holder timeout.
@@ -24,8 +24,8 @@ use cairn_api::ids::{DiskId, Epoch, NodeId, ReplicaId};
 use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 
 use super::{Device, Gateway, Part, PartKind, SentRequest};
-use crate::disk::Shared;
-use crate::event::{DeviceId, Handing, term_of};
+use crate::disk::DiskContext;
+use crate::event::{AttachmentChange, DeviceId, term_of};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
@@ -153,8 +153,8 @@ impl Part {
 
 impl Gateway {
     /// Asks for the attachment unless that is under way.
-    pub(super) fn attach(&mut self, shared: &mut Shared) {
-        if self.attachment.asked.is_some() || shared.now < self.attachment.not_before {
+    pub(super) fn attach(&mut self, context: &mut DiskContext) {
+        if self.attachment.asked.is_some() || context.now < self.attachment.not_before {
             return;
         }
         let holder = self.attachment.holder;
@@ -168,48 +168,48 @@ impl Gateway {
             mode,
             requester: holder,
         };
-        self.attachment.asked = self.send(shared, op);
+        self.attachment.asked = self.send(context, op);
     }
 
-    pub(super) fn attachment_reply(&mut self, shared: &mut Shared, request: u64, result: GatewayResult) {
+    pub(super) fn attachment_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
         if let Some(giving_back) = &mut self.attachment.giving_back
             && let Some(asked) = giving_back.asked.take_if(|asked| asked.request == request)
         {
-            return self.given_back(shared, asked.to, &result);
+            return self.given_back(context, asked.to, &result);
         }
         let Some(asked) = self.attachment.asked.take() else {
             return;
         };
-        self.note_answer(shared, asked, &result);
+        self.note_answer(context, asked, &result);
         match result {
             GatewayResult::Attached { epoch } => {
                 self.attachment.epoch = Some(epoch);
                 self.attachment.is_renewal = true;
                 self.attachment.busy_since = None;
             }
-            GatewayResult::NotLeader { leader } => self.note_hint(shared, asked.to, leader),
-            GatewayResult::Failed(BlockError::Busy { holder }) => self.busy(shared, &holder),
-            GatewayResult::Failed(BlockError::Fenced { current }) => self.fence(shared, Epoch(current)),
-            GatewayResult::Failed(error) => self.fail_writes(shared, &error),
+            GatewayResult::NotLeader { leader } => self.note_hint(context, asked.to, leader),
+            GatewayResult::Failed(BlockError::Busy { holder }) => self.busy(context, &holder),
+            GatewayResult::Failed(BlockError::Fenced { current }) => self.fence(context, Epoch(current)),
+            GatewayResult::Failed(error) => self.fail_writes(context, &error),
             GatewayResult::Retry
             | GatewayResult::Done
             | GatewayResult::Read(_)
             | GatewayResult::Status(_)
             | GatewayResult::Reservations(_)
-            | GatewayResult::Members { .. } => self.pause(shared),
+            | GatewayResult::Members { .. } => self.pause(context),
         }
     }
 
     /// Another node holds the volume and is alive: wait as long as it could be gone, then give up.
-    fn busy(&mut self, shared: &mut Shared, holder: &str) {
-        let since = *self.attachment.busy_since.get_or_insert(shared.now);
-        if shared.now.since(since) < shared.config.timing.holder_timeout + BUSY_GRACE {
-            self.attachment.not_before = shared.now.after(BUSY_PAUSE);
+    fn busy(&mut self, context: &mut DiskContext, holder: &str) {
+        let since = *self.attachment.busy_since.get_or_insert(context.now);
+        if context.now.since(since) < context.config.timing.holder_timeout + BUSY_GRACE {
+            self.attachment.not_before = context.now.after(BUSY_PAUSE);
             return;
         }
         self.attachment.busy_since = None;
         self.fail_writes(
-            shared,
+            context,
             &BlockError::Busy {
                 holder: holder.to_owned(),
             },
@@ -217,70 +217,70 @@ impl Gateway {
     }
 
     /// The volume has passed to somebody else: those who had it here may not write any more, now or later.
-    fn fence(&mut self, shared: &mut Shared, current: Epoch) {
+    fn fence(&mut self, context: &mut DiskContext, current: Epoch) {
         tracing::warn!(group = %self.spec.group, epoch = %current, "fenced: the volume was attached elsewhere");
         let holder = self.attachment.holder;
-        self.attachment = Attachment::of(shared.config.node);
+        self.attachment = Attachment::of(context.config.node);
         self.is_guarded = true;
         for device in self.devices.values_mut().filter(|device| device.holder == holder) {
             device.fenced = Some(current);
         }
-        self.fail_writes(shared, &BlockError::Fenced { current: current.get() });
+        self.fail_writes(context, &BlockError::Fenced { current: current.get() });
     }
 
     /// The volume is in this generation by now. Who had it before a salvage is fenced at once, so that a client that connects later is
     /// not fenced with them.
-    pub(super) fn note_generation(&mut self, shared: &mut Shared, generation: u8) {
+    pub(super) fn note_generation(&mut self, context: &mut DiskContext, generation: u8) {
         if self
             .attachment
             .epoch
             .is_some_and(|epoch| epoch < first_epoch(generation))
         {
-            self.fence(shared, first_epoch(generation));
+            self.fence(context, first_epoch(generation));
         }
     }
 
     /// What the leader says without having been asked: the volume was taken away from here.
-    pub(super) fn told(&mut self, shared: &mut Shared, result: &GatewayResult) {
+    pub(super) fn told(&mut self, context: &mut DiskContext, result: &GatewayResult) {
         if let GatewayResult::Failed(BlockError::Fenced { current }) = result
             && self.attachment.epoch.is_some_and(|epoch| epoch.get() < *current)
         {
-            self.fence(shared, Epoch(*current));
+            self.fence(context, Epoch(*current));
         }
     }
 
     /// The control plane has handed the volume over, through this gateway. Whoever had it elsewhere is told by the leader.
-    pub(super) fn handed(&mut self, shared: &mut Shared, handing: Handing, epoch: Epoch) {
-        if term_of(handing.holder).is_some_and(|granted| Some(granted) < self.attachment.term()) {
+    pub(super) fn handed(&mut self, context: &mut DiskContext, change: AttachmentChange, epoch: Epoch) {
+        if term_of(change.holder).is_some_and(|granted| Some(granted) < self.attachment.term()) {
             return;
         }
-        let is_taken_away = handing.holder != self.attachment.holder;
+        let is_taken_away = change.holder != self.attachment.holder;
         if is_taken_away && self.attachment.epoch.is_some_and(|former| former < epoch) {
-            self.fence(shared, epoch);
+            self.fence(context, epoch);
         }
-        if ClientId::of_holder(handing.holder).is_some() {
-            self.hold_for(shared, handing.holder);
+        if ClientId::of_holder(change.holder).is_some() {
+            self.hold_for(context, change.holder);
             self.attachment.epoch = Some(epoch);
         }
     }
 
     /// The volume is held for `holder` from here on, and what others have under way is given up.
-    pub(super) fn hold_for(&mut self, shared: &mut Shared, holder: NodeId) {
+    pub(super) fn hold_for(&mut self, context: &mut DiskContext, holder: NodeId) {
         if self.attachment.holder != holder {
             let left = BlockError::Busy {
                 holder: holder.to_string(),
             };
-            self.fail_writes(shared, &left);
+            self.fail_writes(context, &left);
             self.attachment = Attachment::of(holder);
         }
     }
 
     /// A client that named itself is connected. It was let in because the volume is its own; should somebody else have been given it
     /// since, and be here already, then that one keeps it.
-    pub(super) fn welcome(&mut self, shared: &mut Shared, holder: NodeId) {
+    pub(super) fn welcome(&mut self, context: &mut DiskContext, holder: NodeId) {
         if self.attachment.holder == holder || !self.keeps_out(holder) {
-            self.hold_for(shared, holder);
-            self.pump(shared);
+            self.hold_for(context, holder);
+            self.pump(context);
         }
     }
 
@@ -295,7 +295,7 @@ impl Gateway {
     }
 
     /// Whether a device may write, as far as this gateway can tell.
-    pub(super) fn admit_writer(&mut self, shared: &mut Shared, writer: DeviceId) -> Result<(), BlockError> {
+    pub(super) fn admit_writer(&mut self, context: &mut DiskContext, writer: DeviceId) -> Result<(), BlockError> {
         let Some(device) = self.devices.get(&writer) else {
             return Ok(());
         };
@@ -308,7 +308,7 @@ impl Gateway {
                 let holder = self.attachment.holder.to_string();
                 return Err(BlockError::Busy { holder });
             }
-            self.hold_for(shared, holder);
+            self.hold_for(context, holder);
         }
         if !self.is_guarded || is_seated || self.attachment.is_named() {
             return Ok(());
@@ -327,42 +327,42 @@ impl Gateway {
 
     /// Whether the attachment was given back: what a member refuses that leads no more, or not yet, is offered again, or the
     /// next holder would wait until this one counts as dead.
-    fn given_back(&mut self, shared: &mut Shared, asked: ReplicaId, result: &GatewayResult) {
+    fn given_back(&mut self, context: &mut DiskContext, asked: ReplicaId, result: &GatewayResult) {
         match result {
-            GatewayResult::NotLeader { leader } => self.note_hint(shared, asked, *leader),
+            GatewayResult::NotLeader { leader } => self.note_hint(context, asked, *leader),
             GatewayResult::Retry => {}
             _ => self.attachment.giving_back = None,
         }
     }
 
     /// Gives the attachment back once no frontend is left. Whoever comes meanwhile takes it anew.
-    pub(super) fn detach_if_unused(&mut self, shared: &mut Shared) {
+    pub(super) fn detach_if_unused(&mut self, context: &mut DiskContext) {
         let is_needed = self.serves_volume() || !self.operations.is_empty();
         if !is_needed && self.attachment.is_named() {
-            self.attachment = Attachment::of(shared.config.node);
+            self.attachment = Attachment::of(context.config.node);
         }
         if !is_needed && let Some(epoch) = self.attachment.epoch.take() {
             self.attachment.is_renewal = false;
             self.attachment.giving_back = Some(GivingBack {
                 epoch,
-                since: shared.now,
+                since: context.now,
                 asked: None,
-                not_before: shared.now,
+                not_before: context.now,
             });
         }
         let Some(mut giving_back) = self.attachment.giving_back.take() else {
             return;
         };
         let is_waiting = giving_back.asked.is_none();
-        if shared.now.since(giving_back.since) > DETACH_TIMEOUT || (is_waiting && is_needed) {
+        if context.now.since(giving_back.since) > DETACH_TIMEOUT || (is_waiting && is_needed) {
             return;
         }
-        if is_waiting && shared.now >= giving_back.not_before {
+        if is_waiting && context.now >= giving_back.not_before {
             let epoch = giving_back.epoch;
-            giving_back.asked = self.send(shared, GatewayOp::Detach { epoch });
-            giving_back.not_before = shared.now.after(DETACH_PAUSE);
+            giving_back.asked = self.send(context, GatewayOp::Detach { epoch });
+            giving_back.not_before = context.now.after(DETACH_PAUSE);
         }
         self.attachment.giving_back = Some(giving_back);
-        shared.waiting_gateways.insert(self.spec.group);
+        context.waiting_gateways.insert(self.spec.group);
     }
 }

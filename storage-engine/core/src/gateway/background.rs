@@ -17,7 +17,7 @@ use cairn_format::peer::{BACKGROUND_REQUEST, GatewayOp, GatewayResult};
 
 use super::plan::RequestPiece;
 use super::{Client, Gateway, Part, PartKind, SentRequest};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::Member;
 use crate::time::Timestamp;
 
@@ -94,18 +94,18 @@ pub(super) fn cut(part: &PartKind) -> Vec<PartKind> {
 
 impl Gateway {
     /// Sends as many parts as the window allows.
-    pub(super) fn send_background(&mut self, shared: &mut Shared) {
+    pub(super) fn send_background(&mut self, context: &mut DiskContext) {
         while let Some(&part) = self.background.unsent.front() {
             let Some(op) = self.wanted_read(part) else {
                 self.background.unsent.pop_front();
-                self.end_part(shared, part, GatewayResult::Failed(BlockError::ShuttingDown));
+                self.end_part(context, part, GatewayResult::Failed(BlockError::ShuttingDown));
                 continue;
             };
-            if self.background.sent.len() >= WINDOW || shared.now < self.background.not_before {
+            if self.background.sent.len() >= WINDOW || context.now < self.background.not_before {
                 return;
             }
-            let source: Option<Member> = self.source(shared);
-            let Some(sent) = source.and_then(|to| self.send_to(shared, to, op, BACKGROUND_REQUEST)) else {
+            let source: Option<Member> = self.source(context);
+            let Some(sent) = source.and_then(|to| self.send_to(context, to, op, BACKGROUND_REQUEST)) else {
                 return;
             };
             self.background.unsent.pop_front();
@@ -125,17 +125,17 @@ impl Gateway {
     }
 
     /// The replica to read from. Those that were silent are tried again early if there is no other.
-    fn source(&self, shared: &Shared) -> Option<Member> {
-        let is_local = |member: &Member| member.disk == shared.config.disk;
+    fn source(&self, context: &DiskContext) -> Option<Member> {
+        let is_local = |member: &Member| member.disk == context.config.disk;
         let avoided = |member: &Member| self.background.avoided.get(&member.replica).copied();
         let voters = self.voters.iter().copied();
         voters
-            .filter(|member| is_local(member) || shared.links.is_up(member.disk))
+            .filter(|member| is_local(member) || context.links.is_up(member.disk))
             .min_by_key(|member| (avoided(member), self.is_leader(member.replica), !is_local(member)))
     }
 
     /// A replica's reply to a part.
-    pub(super) fn background_reply(&mut self, shared: &mut Shared, request: u64, result: GatewayResult) {
+    pub(super) fn background_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
         let state: &mut Background = &mut self.background;
         let Some((part, sent)) = state.sent.remove(&request) else {
             return;
@@ -143,39 +143,39 @@ impl Gateway {
         match result {
             GatewayResult::Read(_) | GatewayResult::Failed(_) => {
                 (state.retrying_since, state.doublings) = (None, 0);
-                return self.end_part(shared, part, result);
+                return self.end_part(context, part, result);
             }
             GatewayResult::NotLeader { .. } => {
                 state
                     .avoided
-                    .insert(sent.to, (Failure::Refused, shared.now.after(REFUSED_PAUSE)));
+                    .insert(sent.to, (Failure::Refused, context.now.after(REFUSED_PAUSE)));
             }
             _ => {
-                let since: Timestamp = *state.retrying_since.get_or_insert(shared.now);
-                if shared.now.since(since) > shared.config.timing.request_timeout {
+                let since: Timestamp = *state.retrying_since.get_or_insert(context.now);
+                if context.now.since(since) > context.config.timing.request_timeout {
                     state.retrying_since = None;
                     state
                         .avoided
-                        .insert(sent.to, (Failure::Silent, shared.now.after(SILENT_PAUSE)));
+                        .insert(sent.to, (Failure::Silent, context.now.after(SILENT_PAUSE)));
                 }
             }
         }
         state.unsent.push_front(part);
-        state.not_before = shared.now.after(RETRY_PAUSE);
+        state.not_before = context.now.after(RETRY_PAUSE);
     }
 
     /// Gives up on a replica that has not answered in time.
-    pub(super) fn check_background(&mut self, shared: &Shared) {
+    pub(super) fn check_background(&mut self, context: &DiskContext) {
         let state: &mut Background = &mut self.background;
-        state.avoided.retain(|_, (_, until)| *until > shared.now);
-        let timeout: Duration = shared.config.timing.request_timeout * (1 << state.doublings);
+        state.avoided.retain(|_, (_, until)| *until > context.now);
+        let timeout: Duration = context.config.timing.request_timeout * (1 << state.doublings);
         if let Some(&(_, oldest)) = state.sent.values().next()
-            && self.probe.waited(shared, oldest.disk, oldest.at) > timeout
+            && self.probe.waited(context, oldest.disk, oldest.at) > timeout
         {
             state.doublings = (state.doublings + 1).min(DOUBLINGS_MAX);
             state
                 .avoided
-                .insert(oldest.to, (Failure::Silent, shared.now.after(SILENT_PAUSE)));
+                .insert(oldest.to, (Failure::Silent, context.now.after(SILENT_PAUSE)));
             state.recall(oldest.disk);
         }
     }

@@ -21,7 +21,7 @@ use cairn_format::peer::BlockPiece;
 
 use super::PartKind;
 use super::plan::RequestPiece;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::memory::Memory;
 use crate::mutation::{Seeded, mutated};
 
@@ -34,11 +34,11 @@ pub(super) struct Seal {
 }
 
 impl Seal {
-    pub(super) fn new(cipher: Option<Arc<VolumeCipher>>, shared: &Shared) -> Self {
+    pub(super) fn new(cipher: Option<Arc<VolumeCipher>>, context: &DiskContext) -> Self {
         Self {
             cipher,
-            memory: Arc::clone(&shared.memory),
-            seeded: shared.seeded,
+            memory: Arc::clone(&context.memory),
+            seeded: context.seeded,
         }
     }
 

@@ -8,7 +8,7 @@ use cairn_format::peer::{BlockPiece, GatewayResult};
 use super::cipher::Seal;
 use super::plan;
 use super::{Client, Gateway, Operation};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{Base, CommandError, CommandReply, Decryption, Effect};
 use crate::mutation::mutated;
 
@@ -17,28 +17,28 @@ use crate::mutation::mutated;
 const DECRYPTED_APART_MIN: u32 = 128 << 10;
 
 impl Gateway {
-    pub(super) fn part_reply(&mut self, shared: &mut Shared, part: u64, result: GatewayResult) {
+    pub(super) fn part_reply(&mut self, context: &mut DiskContext, part: u64, result: GatewayResult) {
         let sent = self.parts.get(part).and_then(|part| part.sent);
         match result {
             GatewayResult::NotLeader { leader } => {
-                self.fail_over(shared);
+                self.fail_over(context);
                 if let Some(sent) = sent {
-                    self.note_hint(shared, sent.to, leader);
+                    self.note_hint(context, sent.to, leader);
                 }
             }
             GatewayResult::Retry if self.is_read_for_nobody(part) => {
-                self.end_part(shared, part, GatewayResult::Failed(BlockError::ShuttingDown));
+                self.end_part(context, part, GatewayResult::Failed(BlockError::ShuttingDown));
             }
             GatewayResult::Retry => {
                 self.send_again(part);
-                self.put_off(shared, part);
+                self.put_off(context, part);
             }
             GatewayResult::Failed(BlockError::OutOfRange { .. })
-                if !self.reads_snapshot(part) && !mutated!(shared.seeded, RangeRefusalTrusted) =>
+                if !self.reads_snapshot(part) && !mutated!(context.seeded, RangeRefusalTrusted) =>
             {
                 // Within what the volume is known to have or to get: the leader has not heard of that yet.
                 self.send_again(part);
-                self.pause(shared);
+                self.pause(context);
             }
             GatewayResult::Failed(BlockError::Fenced { .. })
                 if self.parts.get(part).is_some_and(super::Part::is_write) =>
@@ -52,9 +52,9 @@ impl Gateway {
             }
             result => {
                 if let Some(sent) = sent {
-                    self.note_answer(shared, sent, &result);
+                    self.note_answer(context, sent, &result);
                 }
-                self.end_part(shared, part, result);
+                self.end_part(context, part, result);
             }
         }
     }
@@ -84,11 +84,11 @@ impl Gateway {
         }
     }
 
-    pub(super) fn end_part(&mut self, shared: &mut Shared, number: u64, result: GatewayResult) {
+    pub(super) fn end_part(&mut self, context: &mut DiskContext, number: u64, result: GatewayResult) {
         let Some(part) = self.parts.remove(number) else { return };
         self.unsent.remove(number);
         if matches!(result, GatewayResult::Done) {
-            self.note_success(shared, &part);
+            self.note_success(context, &part);
         }
         let Some(operation) = self.operations.get_mut(part.operation) else {
             return;
@@ -106,7 +106,7 @@ impl Gateway {
             GatewayResult::Failed(error) => operation.error = Some(error),
             GatewayResult::Attached { epoch } => {
                 operation.granted = Some(epoch);
-                handed = operation.handing.map(|handing| (handing, epoch));
+                handed = operation.change.map(|change| (change, epoch));
             }
             GatewayResult::Done
             | GatewayResult::NotLeader { .. }
@@ -116,29 +116,29 @@ impl Gateway {
         if operation.missing > 0 {
             return;
         }
-        if let Some((handing, epoch)) = handed {
-            self.finish(shared, part.operation);
-            return self.handed(shared, handing, epoch);
+        if let Some((change, epoch)) = handed {
+            self.finish(context, part.operation);
+            return self.handed(context, change, epoch);
         }
         if operation.reads_edges && operation.error.is_none() {
-            self.split(shared, part.operation);
+            self.split(context, part.operation);
         } else {
-            self.finish(shared, part.operation);
+            self.finish(context, part.operation);
         }
     }
 
     /// Ends an operation, and starts those that waited for its range.
-    pub(super) fn finish(&mut self, shared: &mut Shared, number: u64) {
+    pub(super) fn finish(&mut self, context: &mut DiskContext, number: u64) {
         let Some(operation) = self.operations.remove(number) else {
             return;
         };
-        self.answer(shared, operation);
+        self.answer(context, operation);
         for next in self.locks.unlock(number) {
-            self.read_edges(shared, next);
+            self.read_edges(context, next);
         }
     }
 
-    fn answer(&self, shared: &mut Shared, operation: Operation) {
+    fn answer(&self, context: &mut DiskContext, operation: Operation) {
         let since = operation.since;
         let (device, tag) = match operation.client {
             Client::Command(id) => {
@@ -147,7 +147,7 @@ impl Gateway {
                     (None, Some(epoch)) => Ok(CommandReply::Attached(epoch)),
                     (None, None) => Ok(CommandReply::Done),
                 };
-                return shared.end_command(id, result);
+                return context.end_command(id, result);
             }
             Client::Device(device, tag) => (device, tag),
         };
@@ -157,16 +157,16 @@ impl Gateway {
         match &operation.op {
             BlockOp::Write { data, .. } => {
                 let bytes: u32 = u32::try_from(data.len()).unwrap_or(u32::MAX);
-                shared.answered(self.spec.group, true, bytes, since);
+                context.answered(self.spec.group, true, bytes, since);
             }
             // The wait for the throttle is not the volume's latency.
             BlockOp::Read { length, .. } if !operation.is_background => {
-                shared.answered(self.spec.group, false, *length, since);
+                context.answered(self.spec.group, false, *length, since);
             }
             _ => {}
         }
         let is_long_read = matches!(operation.op, BlockOp::Read { length, .. } if length >= DECRYPTED_APART_MIN);
-        shared.effects.push(if is_long_read && !self.seal.is_plain() {
+        context.effects.push(if is_long_read && !self.seal.is_plain() {
             let seal = self.seal.clone();
             let read = Decryption::new(move || operation.result(&seal));
             Effect::Decrypt { device, tag, read }
@@ -177,14 +177,14 @@ impl Gateway {
     }
 
     /// Fails every write that is under way, sent or not.
-    pub(super) fn fail_writes(&mut self, shared: &mut Shared, error: &BlockError) {
-        self.fail_writes_of(shared, error, |_| true);
+    pub(super) fn fail_writes(&mut self, context: &mut DiskContext, error: &BlockError) {
+        self.fail_writes_of(context, error, |_| true);
     }
 
     /// Fails those writes of which this is true.
     pub(super) fn fail_writes_of(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         error: &BlockError,
         is_doomed: impl Fn(&Operation) -> bool,
     ) {
@@ -211,10 +211,10 @@ impl Gateway {
         for number in doomed.into_iter().rev() {
             if let Some(mut operation) = self.operations.remove(number) {
                 operation.error = Some(error.clone());
-                self.answer(shared, operation);
+                self.answer(context, operation);
             }
             for next in self.locks.unlock(number) {
-                self.read_edges(shared, next);
+                self.read_edges(context, next);
             }
         }
     }

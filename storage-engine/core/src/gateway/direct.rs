@@ -17,7 +17,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use super::Gateway;
 use super::limit::Held;
 use crate::disk::lookups::Lookup;
-use crate::disk::{ReadPurpose, Shared, blocks_match};
+use crate::disk::{DiskContext, ReadPurpose, blocks_match};
 use crate::event::{DeviceId, Effect, ReadRange};
 use crate::group::Group;
 use crate::map::DiskBlock;
@@ -45,7 +45,7 @@ pub(super) struct RunRead {
 
 impl Gateway {
     /// Begins a request the short way, if that is possible.
-    pub(super) fn read_directly(&mut self, shared: &mut Shared, group: &Group, request: &Held) -> Option<()> {
+    pub(super) fn read_directly(&mut self, context: &mut DiskContext, group: &Group, request: &Held) -> Option<()> {
         let Held {
             device,
             tag,
@@ -61,23 +61,23 @@ impl Gateway {
             return None;
         }
         let request: u64 = self.request_last + 1;
-        let crcs: Crcs = match locate(shared, group, offset, length, None)? {
+        let crcs: Crcs = match locate(context, group, offset, length, None)? {
             Located::Data(block, crcs) => {
-                read_blocks(shared, self.spec.group, request, block, length);
+                read_blocks(context, self.spec.group, request, block, length);
                 crcs
             }
             Located::Scattered(runs) => {
-                self.read_runs(shared, request, runs);
+                self.read_runs(context, request, runs);
                 Crcs::new()
             }
             Located::InPage(leaf, place, slots) => {
-                let lookup: Lookup = shared.pager.bypass(leaf.page_key(self.spec.group), place, &slots)?;
+                let lookup: Lookup = context.pager.bypass(leaf.page_key(self.spec.group), place, &slots)?;
                 let ReadRange { offset, length } = lookup.range();
-                shared.read_in_turn(offset, length, ReadPurpose::Lookup { lookup, request });
+                context.read_in_turn(offset, length, ReadPurpose::Lookup { lookup, request });
                 Crcs::new()
             }
         };
-        shared.throttle.volume_read(shared.now);
+        context.throttle.volume_read(context.now);
         self.request_last = request;
         self.direct.insert(
             request,
@@ -96,24 +96,24 @@ impl Gateway {
     /// The page for a request has arrived. Returns whether it has located the blocks. If not, the read restarts on the normal path.
     pub(crate) fn continue_direct_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         group: &Group,
         request: u64,
         lookup: Lookup,
         bytes: Option<&[u8]>,
     ) -> bool {
-        let page: Option<PageAt<'_>> = bytes.and_then(|bytes| shared.pager.parts.open(lookup, bytes));
+        let page: Option<PageAt<'_>> = bytes.and_then(|bytes| context.pager.parts.open(lookup, bytes));
         let Some(read) = self.direct.get_mut(request) else {
             return false;
         };
-        match locate(shared, group, read.offset, read.length, page.as_ref()) {
+        match locate(context, group, read.offset, read.length, page.as_ref()) {
             Some(Located::Data(block, crcs)) => {
                 read.crcs = crcs;
-                read_blocks(shared, self.spec.group, request, block, read.length);
+                read_blocks(context, self.spec.group, request, block, read.length);
             }
-            Some(Located::Scattered(runs)) => self.read_runs(shared, request, runs),
+            Some(Located::Scattered(runs)) => self.read_runs(context, request, runs),
             Some(Located::InPage(..)) | None => {
-                self.abandon_direct_read(shared, request);
+                self.abandon_direct_read(context, request);
                 return false;
             }
         }
@@ -121,11 +121,11 @@ impl Gateway {
     }
 
     #[inline(never)]
-    fn read_runs(&mut self, shared: &mut Shared, request: u64, runs: Vec<Run>) {
+    fn read_runs(&mut self, context: &mut DiskContext, request: u64, runs: Vec<Run>) {
         let group: GroupId = self.spec.group;
         let reads = runs.into_iter().enumerate().map(|(run, (first, crcs))| {
             let length: u32 = crcs.iter().map(|_| BLOCK_SIZE).sum();
-            shared.read_in_turn(
+            context.read_in_turn(
                 first.0 * BLOCK_BYTES,
                 length,
                 ReadPurpose::DirectRun { group, request, run },
@@ -137,13 +137,13 @@ impl Gateway {
 
     /// The disk has answered for one of several runs.
     #[inline(never)]
-    pub(crate) fn end_direct_run(&mut self, shared: &mut Shared, request: u64, run: usize, data: Option<Bytes>) {
+    pub(crate) fn end_direct_run(&mut self, context: &mut DiskContext, request: u64, run: usize, data: Option<Bytes>) {
         let Some(runs) = self.scattered.get_mut(request) else {
             return;
         };
         match runs.get_mut(run).zip(data) {
             Some((own, data)) if blocks_match(&data, &own.crcs) => own.verified = Some(data),
-            _ => return self.abandon_direct_read(shared, request),
+            _ => return self.abandon_direct_read(context, request),
         }
         if runs.iter().all(|run| run.verified.is_some())
             && let Some((runs, read)) = self.scattered.remove(request).zip(self.direct.remove(request))
@@ -155,29 +155,29 @@ impl Gateway {
                 lba.0 += run.crcs.len() as u64;
                 Some(ReadPiece::Data(self.seal.open_blocks(first, run.verified?)))
             });
-            self.answer_direct_read(shared, &read, pieces.collect());
+            self.answer_direct_read(context, &read, pieces.collect());
         }
     }
 
     /// The disk has answered for the only run.
-    pub(crate) fn end_direct_read(&mut self, shared: &mut Shared, request: u64, data: Option<Bytes>) {
+    pub(crate) fn end_direct_read(&mut self, context: &mut DiskContext, request: u64, data: Option<Bytes>) {
         let Some(read) = self.direct.remove(request) else {
             return;
         };
         match data.filter(|data| blocks_match(data, &read.crcs)) {
             Some(data) if self.devices.contains_key(&read.device) => {
                 let piece: ReadPiece = ReadPiece::Data(self.seal.open_blocks(Lba(read.offset / BLOCK_BYTES), data));
-                self.answer_direct_read(shared, &read, vec![piece]);
+                self.answer_direct_read(context, &read, vec![piece]);
             }
-            _ => self.restart_read(shared, &read),
+            _ => self.restart_read(context, &read),
         }
     }
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "on the path of every small read")]
-    fn answer_direct_read(&self, shared: &mut Shared, read: &DirectRead, pieces: Vec<ReadPiece>) {
-        shared.answered(self.spec.group, false, read.length, read.since);
-        shared.effects.push(Effect::DeviceReply {
+    fn answer_direct_read(&self, context: &mut DiskContext, read: &DirectRead, pieces: Vec<ReadPiece>) {
+        context.answered(self.spec.group, false, read.length, read.since);
+        context.effects.push(Effect::DeviceReply {
             device: read.device,
             tag: read.tag,
             result: Ok(BlockReply::Read(pieces)),
@@ -185,16 +185,16 @@ impl Gateway {
     }
 
     /// What the disk still brings for the request is ignored.
-    fn abandon_direct_read(&mut self, shared: &mut Shared, request: u64) {
+    fn abandon_direct_read(&mut self, context: &mut DiskContext, request: u64) {
         self.scattered.remove(request);
         if let Some(read) = self.direct.remove(request) {
-            self.restart_read(shared, &read);
+            self.restart_read(context, &read);
         }
     }
 
     /// On the normal path, unless its device is closed.
     #[cold]
-    fn restart_read(&mut self, shared: &mut Shared, read: &DirectRead) {
+    fn restart_read(&mut self, context: &mut DiskContext, read: &DirectRead) {
         let DirectRead {
             device,
             tag,
@@ -205,28 +205,34 @@ impl Gateway {
         } = *read;
         if self.devices.contains_key(&device) {
             let op: BlockOp = BlockOp::Read { offset, length };
-            self.lock(shared, Held { device, tag, op, since });
+            self.lock(context, Held { device, tag, op, since });
         }
     }
 
     /// Those that are older go the ordinary way.
-    pub(super) fn give_up_direct_reads(&mut self, shared: &mut Shared, age_max: Duration) {
+    pub(super) fn give_up_direct_reads(&mut self, context: &mut DiskContext, age_max: Duration) {
         while let Some(oldest) = self.direct.first()
             && self
                 .direct
                 .get(oldest)
-                .is_some_and(|read| shared.now.since(read.since) > age_max)
+                .is_some_and(|read| context.now.since(read.since) > age_max)
         {
-            self.abandon_direct_read(shared, oldest);
+            self.abandon_direct_read(context, oldest);
         }
     }
 }
 
 #[inline]
-fn locate(shared: &Shared, group: &Group, offset: u64, length: u32, page: Option<&PageAt<'_>>) -> Option<Located> {
-    group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize, page)
+fn locate(
+    context: &DiskContext,
+    group: &Group,
+    offset: u64,
+    length: u32,
+    page: Option<&PageAt<'_>>,
+) -> Option<Located> {
+    group.locate(context, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize, page)
 }
 
-fn read_blocks(shared: &mut Shared, group: GroupId, request: u64, first: DiskBlock, length: u32) {
-    shared.read_in_turn(first.0 * BLOCK_BYTES, length, ReadPurpose::Direct { group, request });
+fn read_blocks(context: &mut DiskContext, group: GroupId, request: u64, first: DiskBlock, length: u32) {
+    context.read_in_turn(first.0 * BLOCK_BYTES, length, ReadPurpose::Direct { group, request });
 }

@@ -57,8 +57,8 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_crypto::VolumeCipher;
 use cairn_format::peer::{BACKGROUND_REQUEST, BlockPiece, GatewayReply, GatewayResult};
 
-use crate::disk::Shared;
-use crate::event::{CommandId, DeviceId, Effect, GroupSpec, Handing, Member, Report, Writer};
+use crate::disk::DiskContext;
+use crate::event::{AttachmentChange, CommandId, DeviceId, Effect, GroupSpec, Member, Report, Writer};
 use crate::group::Group;
 use crate::mutation::{Seeded, mutated};
 use crate::ring::Ring;
@@ -105,7 +105,7 @@ struct Operation {
     client: Client,
     op: BlockOp,
     /// For a command: to whom the volume is to pass.
-    handing: Option<Handing>,
+    change: Option<AttachmentChange>,
     /// For a command: the epoch under which it has.
     granted: Option<Epoch>,
     /// What is read: a snapshot, or the volume as it is.
@@ -155,7 +155,7 @@ struct Part {
 enum PartKind {
     Blocks(RequestPiece),
     /// The control plane hands the volume over.
-    Hand(Handing),
+    Hand(AttachmentChange),
 }
 
 /// See the module.
@@ -193,9 +193,9 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(spec: GroupSpec, shared: &Shared) -> Self {
+    pub(crate) fn new(spec: GroupSpec, context: &DiskContext) -> Self {
         Self {
-            local: local_voter(&spec.members, shared),
+            local: local_voter(&spec.members, context),
             voters: spec.members.clone(),
             revision: LogIndex(0),
             size_bytes: spec.size_blocks * BLOCK_BYTES,
@@ -210,16 +210,16 @@ impl Gateway {
             scattered: Ring::new(),
             requests: window::Requests::default(),
             // A gateway made anew must not take the replies to its predecessor's requests for its own.
-            request_last: shared.now.as_nanos(),
+            request_last: context.now.as_nanos(),
             locks: RangeLocks::default(),
             limiter: Limiter::default(),
             route: route::Route::default(),
             probe: probe::Probe::default(),
             background: background::Background::default(),
-            attachment: Attachment::of(shared.config.node),
+            attachment: Attachment::of(context.config.node),
             takeover: takeover::Takeover::default(),
             is_guarded: false,
-            seal: Seal::new(None, shared),
+            seal: Seal::new(None, context),
         }
     }
 
@@ -230,7 +230,7 @@ impl Gateway {
 
     pub(crate) fn open(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         device: DeviceId,
         info: DeviceInfo,
         cipher: Option<Arc<VolumeCipher>>,
@@ -241,12 +241,12 @@ impl Gateway {
         }
         // One that the control plane made, to take the attachment away, has had no key.
         if self.seal.is_plain() {
-            self.seal = Seal::new(cipher, shared);
+            self.seal = Seal::new(cipher, context);
         }
         let sharer: Option<ClientId> = client.filter(|_| info.shared);
         let holder: NodeId = match sharer {
             Some(client) => self.takeover.holder_for(client),
-            None => client.map_or(shared.config.node, ClientId::to_holder),
+            None => client.map_or(context.config.node, ClientId::to_holder),
         };
         let state = Device {
             info,
@@ -257,22 +257,22 @@ impl Gateway {
         };
         self.devices.insert(device, state);
         if client.is_some() && !holder.is_nil() {
-            self.welcome(shared, holder);
+            self.welcome(context, holder);
         }
     }
 
     /// The frontend is gone. What it has under way goes on, so that its locks are released in order, but for writes that were never
     /// sent for want of an attachment: nobody may hold the volume for somebody who is gone.
-    pub(crate) fn close(&mut self, shared: &mut Shared, device: DeviceId) {
+    pub(crate) fn close(&mut self, context: &mut DiskContext, device: DeviceId) {
         self.devices.remove(&device);
         self.limiter.forget(device);
         self.takeover.forget(device);
-        if !self.attachment.was_granted() && !mutated!(shared.seeded, WritesOutliveClient) {
+        if !self.attachment.was_granted() && !mutated!(context.seeded, WritesOutliveClient) {
             let is_left = |operation: &Operation| matches!(operation.client, Client::Device(of, _) if of == device);
-            self.fail_writes_of(shared, &BlockError::ShuttingDown, is_left);
-            self.pump(shared);
+            self.fail_writes_of(context, &BlockError::ShuttingDown, is_left);
+            self.pump(context);
         }
-        self.detach_if_unused(shared);
+        self.detach_if_unused(context);
     }
 
     /// It changes with every request.
@@ -308,11 +308,11 @@ impl Gateway {
     }
 
     /// What the catalogue says of the volume.
-    pub(crate) fn update(&mut self, shared: &mut Shared, size_bytes: u64, limits: VolumeLimits, writer: Writer) {
+    pub(crate) fn update(&mut self, context: &mut DiskContext, size_bytes: u64, limits: VolumeLimits, writer: Writer) {
         self.update_size(size_bytes);
-        self.limiter.set(shared.now, limits);
-        self.set_writer(shared, writer);
-        self.release(shared);
+        self.limiter.set(context.now, limits);
+        self.set_writer(context, writer);
+        self.release(context);
     }
 
     /// When a request that waits for the volume's limits can go.
@@ -326,14 +326,14 @@ impl Gateway {
     }
 
     /// Lets those go that may.
-    fn release(&mut self, shared: &mut Shared) {
-        while let Some(held) = self.limiter.release(shared.now) {
+    fn release(&mut self, context: &mut DiskContext) {
+        while let Some(held) = self.limiter.release(context.now) {
             #[allow(clippy::cast_possible_truncation, reason = "584 years of nanoseconds fit in 64 bits")]
-            let nanos = shared.now.since(held.since).as_nanos() as u64;
+            let nanos = context.now.since(held.since).as_nanos() as u64;
             let group = self.spec.group;
-            shared.report(Report::Throttled { group, nanos });
-            if let Some(held) = self.validate(shared, held) {
-                self.lock(shared, held);
+            context.report(Report::Throttled { group, nanos });
+            if let Some(held) = self.validate(context, held) {
+                self.lock(context, held);
             }
         }
     }
@@ -341,46 +341,46 @@ impl Gateway {
     /// A frontend's request. `local` is the volume's replica on this disk.
     pub(crate) fn submit(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         local: Option<&Group>,
         device: DeviceId,
         tag: Tag,
         op: BlockOp,
     ) {
-        let since = shared.now;
-        self.start(shared, local, Held { device, tag, op, since });
+        let since = context.now;
+        self.start(context, local, Held { device, tag, op, since });
     }
 
-    fn start(&mut self, shared: &mut Shared, local: Option<&Group>, request: Held) {
+    fn start(&mut self, context: &mut DiskContext, local: Option<&Group>, request: Held) {
         let device: DeviceId = request.device;
-        let Some(request) = self.validate(shared, request) else {
+        let Some(request) = self.validate(context, request) else {
             return;
         };
         // A volume's limits are for its users: neither a backup nor a round of a copy waits for them.
         let is_own = |device: &Device| device.info.background || is_standby(device.holder);
         if self.limiter.is_limited() && self.devices.get(&device).is_some_and(is_own) {
-            return self.lock(shared, request);
+            return self.lock(context, request);
         }
         let Some(request) = self.limiter.admit(request) else {
-            shared.waiting_gateways.insert(self.spec.group);
+            context.waiting_gateways.insert(self.spec.group);
             return;
         };
         if local
-            .and_then(|group| self.read_directly(shared, group, &request))
+            .and_then(|group| self.read_directly(context, group, &request))
             .is_none()
         {
-            self.lock(shared, request);
+            self.lock(context, request);
         }
     }
 
     /// Replies to what can be told at once, and gives back what is to be done. Asked again of what has waited, for its device
     /// may have been fenced meanwhile.
-    fn validate(&mut self, shared: &mut Shared, request: Held) -> Option<Held> {
+    fn validate(&mut self, context: &mut DiskContext, request: Held) -> Option<Held> {
         let Held { device, tag, op, .. } = &request;
         let (device, tag) = (*device, *tag);
         let client = Client::Device(device, tag);
         let Some(state) = self.devices.get(&device) else {
-            reply_now(shared, client, Err(BlockError::ShuttingDown));
+            reply_now(context, client, Err(BlockError::ShuttingDown));
             return None;
         };
         let size_bytes = match state.info.snapshot {
@@ -388,70 +388,70 @@ impl Gateway {
             Some(_) => state.info.size_bytes,
         };
         if let Err(error) = plan::check(op, size_bytes, state.info.read_only) {
-            reply_now(shared, client, Err(error));
+            reply_now(context, client, Err(error));
             return None;
         }
         if op.needs_attachment() && state.needs_takeover() {
-            self.hold(shared, request);
+            self.hold(context, request);
             return None;
         }
         if op.needs_attachment()
-            && let Err(error) = self.admit_writer(shared, device)
+            && let Err(error) = self.admit_writer(context, device)
         {
-            reply_now(shared, client, Err(error));
+            reply_now(context, client, Err(error));
             return None;
         }
         if let Some(reply) = trivial_reply(op) {
-            reply_now(shared, client, Ok(reply));
+            reply_now(context, client, Ok(reply));
             return None;
         }
         Some(request)
     }
 
     /// Begins what may go.
-    fn lock(&mut self, shared: &mut Shared, request: Held) {
+    fn lock(&mut self, context: &mut DiskContext, request: Held) {
         let client = Client::Device(request.device, request.tag);
         let device = self.devices.get(&request.device);
         let snapshot = device.and_then(|device| device.info.snapshot);
         let is_background: bool = snapshot.is_some()
             && device.is_some_and(|device| device.info.background)
             && matches!(request.op, BlockOp::Read { .. });
-        let operation = self.register(shared, request.since, client, request.op, None);
+        let operation = self.register(context, request.since, client, request.op, None);
         if let Some(state) = self.operations.get_mut(operation) {
             (state.snapshot, state.is_background) = (snapshot, is_background);
         }
         match self.lock_range(operation) {
-            Some(range) if !mutated!(shared.seeded, OverlapsUnlocked) && !self.locks.lock(operation, range) => {}
-            _ => self.read_edges(shared, operation),
+            Some(range) if !mutated!(context.seeded, OverlapsUnlocked) && !self.locks.lock(operation, range) => {}
+            _ => self.read_edges(context, operation),
         }
-        self.pump(shared);
+        self.pump(context);
     }
 
     /// The control plane hands the volume over.
-    pub(crate) fn hand(&mut self, shared: &mut Shared, id: CommandId, handing: Handing) {
-        let operation = self.register(shared, shared.now, Client::Command(id), BlockOp::Flush, Some(handing));
-        self.read_edges(shared, operation);
-        self.pump(shared);
+    pub(crate) fn hand(&mut self, context: &mut DiskContext, id: CommandId, change: AttachmentChange) {
+        let operation = self.register(context, context.now, Client::Command(id), BlockOp::Flush, Some(change));
+        self.read_edges(context, operation);
+        self.pump(context);
     }
 
     fn register(
         &mut self,
-        shared: &Shared,
+        context: &DiskContext,
         since: Timestamp,
         client: Client,
         op: BlockOp,
-        handing: Option<Handing>,
+        change: Option<AttachmentChange>,
     ) -> u64 {
         self.operation_last += 1;
         let operation = Operation {
             client,
             op,
-            handing,
+            change,
             granted: None,
             snapshot: None,
             is_background: false,
             since,
-            started: shared.now,
+            started: context.now,
             reads_edges: false,
             missing: 0,
             pieces: Ring::new(),
@@ -480,7 +480,7 @@ impl Gateway {
     }
 
     /// Starts an operation whose range is locked: first the reads of its partial blocks, if it has any.
-    fn read_edges(&mut self, shared: &mut Shared, number: u64) {
+    fn read_edges(&mut self, context: &mut DiskContext, number: u64) {
         let Some(operation) = self.operations.get_mut(number) else {
             return;
         };
@@ -494,7 +494,7 @@ impl Gateway {
             _ => Vec::new(),
         };
         if edges.is_empty() {
-            return self.split(shared, number);
+            return self.split(context, number);
         }
         operation.reads_edges = true;
         operation.edges.clone_from(&edges);
@@ -513,7 +513,7 @@ impl Gateway {
     }
 
     /// Starts the body of an operation; the partial blocks of a write have been read.
-    fn split(&mut self, shared: &mut Shared, number: u64) {
+    fn split(&mut self, context: &mut DiskContext, number: u64) {
         let Some(operation) = self.operations.get_mut(number) else {
             return;
         };
@@ -522,20 +522,20 @@ impl Gateway {
             Ok(edges) => edges,
             Err(error) => {
                 operation.error = Some(error);
-                return self.finish(shared, number);
+                return self.finish(context, number);
             }
         };
         operation.compare(&edges);
-        let parts: Vec<PartKind> = match (operation.handing, &operation.op) {
-            (Some(handing), _) => vec![PartKind::Hand(handing)],
-            (None, op) => body(op, &edges, operation.snapshot, &self.seal, shared.seeded)
+        let parts: Vec<PartKind> = match (operation.change, &operation.op) {
+            (Some(change), _) => vec![PartKind::Hand(change)],
+            (None, op) => body(op, &edges, operation.snapshot, &self.seal, context.seeded)
                 .into_iter()
                 .map(PartKind::Blocks)
                 .collect(),
         };
         self.seal.forget_plaintext(&mut operation.op);
         if parts.is_empty() {
-            return self.finish(shared, number);
+            return self.finish(context, number);
         }
         self.add_parts(number, parts);
     }
@@ -572,35 +572,35 @@ impl Gateway {
     }
 
     /// A leader's reply.
-    pub(crate) fn on_reply(&mut self, shared: &mut Shared, reply: GatewayReply) {
+    pub(crate) fn on_reply(&mut self, context: &mut DiskContext, reply: GatewayReply) {
         if let GatewayResult::Members { revision, voters } = &reply.result {
-            self.update_members(shared, *revision, voters);
+            self.update_members(context, *revision, voters);
         } else if reply.request == NO_REPLY {
-            self.told(shared, &reply.result);
+            self.told(context, &reply.result);
         } else if reply.request & BACKGROUND_REQUEST != 0 {
-            self.background_reply(shared, reply.request, reply.result);
+            self.background_reply(context, reply.request, reply.result);
         } else if self.probe.is_reply(reply.request) {
-            self.probe_reply(shared, &reply.result);
+            self.probe_reply(context, &reply.result);
         } else if self.attachment.is_reply(reply.request) {
-            self.attachment_reply(shared, reply.request, reply.result);
-        } else if let Some(part) = self.requests.answered(reply.request, shared.now) {
-            self.part_reply(shared, part, reply.result);
+            self.attachment_reply(context, reply.request, reply.result);
+        } else if let Some(part) = self.requests.answered(reply.request, context.now) {
+            self.part_reply(context, part, reply.result);
         }
-        self.pump(shared);
-        self.detach_if_unused(shared);
+        self.pump(context);
+        self.detach_if_unused(context);
     }
 
     /// Time has passed.
-    pub(crate) fn tick(&mut self, shared: &mut Shared) {
-        self.release(shared);
-        self.probe_leader(shared);
-        self.check_timeouts(shared);
-        self.check_background(shared);
-        self.check_takeover(shared);
-        self.keep_alive(shared);
-        self.prefer_local_leader(shared);
-        self.pump(shared);
-        self.detach_if_unused(shared);
+    pub(crate) fn tick(&mut self, context: &mut DiskContext) {
+        self.release(context);
+        self.probe_leader(context);
+        self.check_timeouts(context);
+        self.check_background(context);
+        self.check_takeover(context);
+        self.keep_alive(context);
+        self.prefer_local_leader(context);
+        self.pump(context);
+        self.detach_if_unused(context);
     }
 }
 
@@ -638,8 +638,8 @@ impl Operation {
 }
 
 /// The voter on this core's own disk, if there is one.
-fn local_voter(voters: &[Member], shared: &Shared) -> Option<ReplicaId> {
-    let local = voters.iter().find(|member| member.disk == shared.config.disk);
+fn local_voter(voters: &[Member], context: &DiskContext) -> Option<ReplicaId> {
+    let local = voters.iter().find(|member| member.disk == context.config.disk);
     local.map(|member| member.replica)
 }
 
@@ -704,8 +704,8 @@ fn trivial_reply(op: &BlockOp) -> Option<BlockReply> {
     }
 }
 
-fn reply_now(shared: &mut Shared, client: Client, result: Result<BlockReply, BlockError>) {
+fn reply_now(context: &mut DiskContext, client: Client, result: Result<BlockReply, BlockError>) {
     if let Client::Device(device, tag) = client {
-        shared.effects.push(Effect::DeviceReply { device, tag, result });
+        context.effects.push(Effect::DeviceReply { device, tag, result });
     }
 }

@@ -20,7 +20,7 @@ use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_format::peer::{GatewayOp, GatewayResult};
 
 use super::{Gateway, SentRequest};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::congestion::DELAY_MAX;
 use crate::group::PROBE;
 use crate::time::Timestamp;
@@ -58,62 +58,62 @@ impl Probe {
     }
 
     /// A leader has answered a request that was sent at `sent`.
-    pub(super) fn served(&mut self, shared: &Shared, sent: Timestamp) {
-        (self.answered, self.silent, self.unreached_since) = (shared.now, None, None);
-        if self.doublings > 0 && shared.now.since(sent) < self.request_timeout(shared) / 4 {
+    pub(super) fn served(&mut self, context: &DiskContext, sent: Timestamp) {
+        (self.answered, self.silent, self.unreached_since) = (context.now, None, None);
+        if self.doublings > 0 && context.now.since(sent) < self.request_timeout(context) / 4 {
             self.doublings -= 1;
         }
     }
 
     /// For how long a disk has owed an answer, counted from the end of any congestion. That is limited, since a reply may be lost.
-    pub(super) fn waited(&self, shared: &Shared, disk: DiskId, since: Timestamp) -> Duration {
+    pub(super) fn waited(&self, context: &DiskContext, disk: DiskId, since: Timestamp) -> Duration {
         let end: Timestamp = match self.congested {
-            _ if shared.is_congested(disk) => shared.now,
+            _ if context.is_congested(disk) => context.now,
             Some((congested, at)) if congested == disk => at,
-            _ => return shared.now.since(since),
+            _ => return context.now.since(since),
         };
-        shared.now.since(end.clamp(since, since.after(DELAY_MAX)))
+        context.now.since(end.clamp(since, since.after(DELAY_MAX)))
     }
 
     /// How long a request to the leader may take.
-    pub(super) fn request_timeout(&self, shared: &Shared) -> Duration {
-        shared.config.timing.request_timeout * (1 << self.doublings)
+    pub(super) fn request_timeout(&self, context: &DiskContext) -> Duration {
+        context.config.timing.request_timeout * (1 << self.doublings)
     }
 }
 
 impl Gateway {
     /// Whether the leader has answered within this time, or is on this disk.
-    pub(super) fn hears_leader(&self, shared: &Shared, within: Duration) -> bool {
+    pub(super) fn hears_leader(&self, context: &DiskContext, within: Duration) -> bool {
         self.is_led_here()
-            || shared.now.since(self.probe.answered) < within
+            || context.now.since(self.probe.answered) < within
             || self
                 .probe
                 .sent
-                .is_some_and(|sent| !shared.is_overdue(sent.disk, self.probe.answered, within))
+                .is_some_and(|sent| !context.is_overdue(sent.disk, self.probe.answered, within))
     }
 
     /// A request to the leader has timed out.
-    pub(super) fn note_timeout(&mut self, shared: &Shared) {
-        if self.hears_leader(shared, PROBE_AFTER * 2) {
+    pub(super) fn note_timeout(&mut self, context: &DiskContext) {
+        if self.hears_leader(context, PROBE_AFTER * 2) {
             self.probe.doublings = (self.probe.doublings + 1).min(DOUBLINGS_MAX);
         }
     }
 
     /// A local leader is not probed, and loses no request, so any link counts for it.
     #[cold]
-    fn note_congestion(&mut self, shared: &Shared) {
+    fn note_congestion(&mut self, context: &DiskContext) {
         if let Some(leader) = self.voters.iter().find(|voter| self.is_leader(voter.replica))
-            && (self.is_led_here() || shared.is_congested(leader.disk))
+            && (self.is_led_here() || context.is_congested(leader.disk))
         {
-            self.probe.congested = Some((leader.disk, shared.now));
+            self.probe.congested = Some((leader.disk, context.now));
         }
     }
 
     /// Time passes.
-    pub(super) fn probe_leader(&mut self, shared: &mut Shared) {
-        let (now, timing) = (shared.now, shared.config.timing);
-        if shared.is_any_congested() {
-            self.note_congestion(shared);
+    pub(super) fn probe_leader(&mut self, context: &mut DiskContext) {
+        let (now, timing) = (context.now, context.config.timing);
+        if context.is_any_congested() {
+            self.note_congestion(context);
         }
         // A leader that has answered something else meanwhile is not silent.
         let answered: Option<Timestamp> = self
@@ -122,7 +122,8 @@ impl Gateway {
             .filter(|sent| self.is_leader(sent.to))
             .map(|_| self.probe.answered);
         if let Some(sent) = self.probe.sent.take_if(|sent| {
-            now.since(sent.at.max(answered.unwrap_or_default())) > timing.request_timeout + shared.link_delay(sent.disk)
+            now.since(sent.at.max(answered.unwrap_or_default()))
+                > timing.request_timeout + context.link_delay(sent.disk)
         }) {
             self.probe.silent = Some(sent.to);
             self.give_up_on(sent.to);
@@ -136,23 +137,23 @@ impl Gateway {
             .any(|sent| now.since(sent.at) > PROBE_AFTER);
         let holds: bool = self.attachment.epoch().is_some() && self.serves_volume();
         if is_waiting
-            || ((holds || self.background.is_active()) && !self.hears_leader(shared, timing.holder_timeout / 5))
+            || ((holds || self.background.is_active()) && !self.hears_leader(context, timing.holder_timeout / 5))
         {
             self.probe.next = now.after(PROBE_AFTER);
-            self.probe.sent = self.send(shared, GatewayOp::TransferLeader { to: PROBE });
+            self.probe.sent = self.send(context, GatewayOp::TransferLeader { to: PROBE });
         }
     }
 
-    pub(super) fn probe_reply(&mut self, shared: &mut Shared, result: &GatewayResult) {
+    pub(super) fn probe_reply(&mut self, context: &mut DiskContext, result: &GatewayResult) {
         let Some(sent) = self.probe.sent.take() else { return };
         self.probe.silent.take_if(|silent| *silent == sent.to);
         match result {
-            GatewayResult::NotLeader { leader } => self.note_hint(shared, sent.to, *leader),
+            GatewayResult::NotLeader { leader } => self.note_hint(context, sent.to, *leader),
             _ => {
-                (self.probe.answered, self.probe.unreached_since) = (shared.now, None);
+                (self.probe.answered, self.probe.unreached_since) = (context.now, None);
                 let is_congested: bool = matches!(result, GatewayResult::Retry);
                 if is_congested {
-                    self.probe.congested = Some((sent.disk, shared.now));
+                    self.probe.congested = Some((sent.disk, context.now));
                 }
                 if self.background.is_active() || is_congested {
                     self.note_leader(sent.to);
@@ -162,10 +163,10 @@ impl Gateway {
     }
 
     /// A follower has named a leader that this gateway does not reach.
-    pub(super) fn note_unreached(&mut self, shared: &mut Shared, follower: ReplicaId, leader: ReplicaId) {
-        let since: Timestamp = *self.probe.unreached_since.get_or_insert(shared.now);
-        if self.probe.is_silent(leader) || shared.now.since(since) >= UNREACHED_AFTER {
-            self.tell_member(shared, follower, GatewayOp::TransferLeader { to: follower });
+    pub(super) fn note_unreached(&mut self, context: &mut DiskContext, follower: ReplicaId, leader: ReplicaId) {
+        let since: Timestamp = *self.probe.unreached_since.get_or_insert(context.now);
+        if self.probe.is_silent(leader) || context.now.since(since) >= UNREACHED_AFTER {
+            self.tell_member(context, follower, GatewayOp::TransferLeader { to: follower });
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{Gateway, Part};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 
 /// The shortest pause.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -23,46 +23,46 @@ impl Part {
         self.put_off.is_some() && self.is_write()
     }
 
-    pub(super) fn is_due(&self, shared: &Shared) -> bool {
-        self.put_off.is_none_or(|(_, until)| until <= shared.now)
+    pub(super) fn is_due(&self, context: &DiskContext) -> bool {
+        self.put_off.is_none_or(|(_, until)| until <= context.now)
     }
 }
 
 impl Gateway {
     /// The leader does not take a part now: it is sent again, while others go on.
-    pub(super) fn put_off(&mut self, shared: &Shared, part: u64) {
+    pub(super) fn put_off(&mut self, context: &DiskContext, part: u64) {
         if let Some(state) = self.parts.get_mut(part) {
-            let since = state.put_off.map_or(shared.now, |(since, _)| since);
-            let pause: Duration = (shared.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
-            state.put_off = Some((since, shared.now.after(pause)));
+            let since = state.put_off.map_or(context.now, |(since, _)| since);
+            let pause: Duration = (context.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
+            state.put_off = Some((since, context.now.after(pause)));
         }
     }
 
     /// The parts that are due are about to be sent, in order.
-    pub(super) fn put_oldest_write_first(&mut self, shared: &Shared) {
-        let is_retry = |part: &Part| part.is_deferred_write() && part.is_due(shared);
+    pub(super) fn put_oldest_write_first(&mut self, context: &DiskContext) {
+        let is_retry = |part: &Part| part.is_deferred_write() && part.is_due(context);
         if self
             .unsent
             .iter()
             .any(|(part, ())| self.parts.get(part).is_some_and(is_retry))
         {
-            self.resume_oldest_writes(shared, 1);
+            self.resume_oldest_writes(context, 1);
         }
     }
 
-    pub(super) fn note_success(&mut self, shared: &Shared, part: &Part) {
+    pub(super) fn note_success(&mut self, context: &DiskContext, part: &Part) {
         if part.is_deferred_write() {
-            self.resume_oldest_writes(shared, RESUMED_PER_SUCCESS);
+            self.resume_oldest_writes(context, RESUMED_PER_SUCCESS);
         }
     }
 
-    fn resume_oldest_writes(&mut self, shared: &Shared, count: usize) {
+    fn resume_oldest_writes(&mut self, context: &DiskContext, count: usize) {
         let pausing = self
             .parts
             .iter_mut()
             .filter(|(_, part)| part.sent.is_none() && part.is_deferred_write());
         for (_, part) in pausing.take(count) {
-            part.put_off = part.put_off.map(|(since, _)| (since, shared.now));
+            part.put_off = part.put_off.map(|(since, _)| (since, context.now));
         }
     }
 }

@@ -12,8 +12,8 @@ use super::probe::DOUBLINGS_MAX;
 use super::retry::RETRY_PAUSE;
 use super::window::Payload;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
-use crate::disk::Shared;
-use crate::event::{Handing, Member};
+use crate::disk::DiskContext;
+use crate::event::{AttachmentChange, Member};
 use crate::membership::generation_of;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -47,51 +47,51 @@ pub(super) struct Route {
 
 impl Gateway {
     /// Sends whatever can be sent.
-    pub(crate) fn pump(&mut self, shared: &mut Shared) {
-        self.send_parts(shared);
+    pub(crate) fn pump(&mut self, context: &mut DiskContext) {
+        self.send_parts(context);
         if self.background.is_active() {
-            self.send_background(shared);
+            self.send_background(context);
         }
         if !self.unsent.is_empty() {
-            shared.waiting_gateways.insert(self.spec.group);
+            context.waiting_gateways.insert(self.spec.group);
         }
     }
 
-    fn send_parts(&mut self, shared: &mut Shared) {
+    fn send_parts(&mut self, context: &mut DiskContext) {
         // A client that was handed the volume keeps it from the moment on at which it is connected, whether or not it writes.
         let is_to_be_kept = self.attachment.is_named() && self.attachment.epoch().is_none() && self.serves_volume();
-        if (self.unsent.is_empty() && !is_to_be_kept) || shared.now < self.route.not_before {
+        if (self.unsent.is_empty() && !is_to_be_kept) || context.now < self.route.not_before {
             return;
         }
         let needs_attachment = |(part, ()): (u64, &())| {
             self.parts
                 .get(part)
-                .is_some_and(|part| part.needs_attachment(shared.seeded))
+                .is_some_and(|part| part.needs_attachment(context.seeded))
         };
         if self.attachment.epoch().is_none() && (is_to_be_kept || self.unsent.iter().any(needs_attachment)) {
-            self.attach(shared);
+            self.attach(context);
         }
         let epoch = self.attachment.epoch();
-        self.put_oldest_write_first(shared);
+        self.put_oldest_write_first(context);
         let ready: SmallVec<[u64; 4]> = self
             .unsent
             .iter()
             .map(|(part, ())| part)
             .filter(|part| {
                 self.parts.get(*part).is_some_and(|part| {
-                    part.is_due(shared) && (epoch.is_some() || !part.needs_attachment(shared.seeded))
+                    part.is_due(context) && (epoch.is_some() || !part.needs_attachment(context.seeded))
                 })
             })
             .collect();
         for part in ready {
-            let Some(to) = self.target(shared) else { break };
+            let Some(to) = self.target(context) else { break };
             let Some(state) = self.parts.get(part) else { continue };
             let payload: Payload = Payload::of(&state.piece);
-            if !self.has_window(shared, to.disk, payload, state.put_off.is_some()) {
+            if !self.has_window(context, to.disk, payload, state.put_off.is_some()) {
                 continue;
             }
             let op = operation_for(&state.piece, epoch.unwrap_or_default());
-            let Some(sent) = self.send_to(shared, to, op, 0) else {
+            let Some(sent) = self.send_to(context, to, op, 0) else {
                 break;
             };
             self.unsent.remove(part);
@@ -103,15 +103,15 @@ impl Gateway {
     }
 
     /// Sends a request to the leader, or to the member that is guessed to be; `None` if none can be reached now.
-    pub(super) fn send(&mut self, shared: &mut Shared, op: GatewayOp) -> Option<SentRequest> {
-        let to: Member = self.target(shared)?;
-        self.send_to(shared, to, op, 0)
+    pub(super) fn send(&mut self, context: &mut DiskContext, op: GatewayOp) -> Option<SentRequest> {
+        let to: Member = self.target(context)?;
+        self.send_to(context, to, op, 0)
     }
 
     /// Sends a request to this member, with these flags in its number.
     pub(super) fn send_to(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         to: Member,
         op: GatewayOp,
         flags: u64,
@@ -124,23 +124,23 @@ impl Gateway {
             revision: self.revision,
             op,
         };
-        if disk == shared.config.disk {
-            shared.local_requests.push_back(request);
-        } else if !shared.send(disk, PeerMessage::Request(request)) {
+        if disk == context.config.disk {
+            context.local_requests.push_back(request);
+        } else if !context.send(disk, PeerMessage::Request(request)) {
             return None;
         }
         Some(SentRequest {
             request: self.request_last | flags,
             to: replica,
             disk,
-            at: shared.now,
+            at: context.now,
             epoch: self.attachment.epoch().unwrap_or_default(),
         })
     }
 
     /// The member to ask: the leader if known and reachable, else the next guess.
-    fn target(&mut self, shared: &Shared) -> Option<Member> {
-        let is_reachable = |disk: DiskId| disk == shared.config.disk || shared.links.is_up(disk);
+    fn target(&mut self, context: &DiskContext) -> Option<Member> {
+        let is_reachable = |disk: DiskId| disk == context.config.disk || context.links.is_up(disk);
         let members = &self.voters;
         if let Some(leader) = self.route.leader {
             let place = members
@@ -158,7 +158,7 @@ impl Gateway {
                 return Some(members[place]);
             }
         }
-        self.route.not_before = shared.now.after(GUESS_PAUSE);
+        self.route.not_before = context.now.after(GUESS_PAUSE);
         None
     }
 
@@ -173,7 +173,7 @@ impl Gateway {
     }
 
     /// Only a leader does what it is asked: a guess that was right is known to be.
-    pub(super) fn note_answer(&mut self, shared: &Shared, sent: SentRequest, result: &GatewayResult) {
+    pub(super) fn note_answer(&mut self, context: &DiskContext, sent: SentRequest, result: &GatewayResult) {
         let is_done = matches!(
             result,
             GatewayResult::Done
@@ -184,7 +184,7 @@ impl Gateway {
         );
         if is_done {
             self.note_leader(sent.to);
-            self.probe.served(shared, sent.at);
+            self.probe.served(context, sent.at);
         }
     }
 
@@ -195,72 +195,72 @@ impl Gateway {
     }
 
     /// The member that was asked said who leads, or that it does not.
-    pub(super) fn note_hint(&mut self, shared: &mut Shared, asked: ReplicaId, hint: Option<ReplicaId>) {
+    pub(super) fn note_hint(&mut self, context: &mut DiskContext, asked: ReplicaId, hint: Option<ReplicaId>) {
         // Until a new leader is elected the others still name the dead one: asking again at once would only spin.
         let reachable = hint.filter(|leader| {
             let member = self.voters.iter().find(|member| member.replica == *leader);
-            let is_linked = |member: &Member| member.disk == shared.config.disk || shared.links.is_up(member.disk);
+            let is_linked = |member: &Member| member.disk == context.config.disk || context.links.is_up(member.disk);
             member.is_some_and(is_linked) && !self.probe.is_silent(*leader)
         });
         self.route.leader = reachable;
         if let Some(leader) =
             hint.filter(|leader| reachable.is_none() && self.voters.iter().any(|voter| voter.replica == *leader))
         {
-            self.note_unreached(shared, asked, leader);
+            self.note_unreached(context, asked, leader);
         }
         if reachable.is_none() {
             self.move_on_from(asked);
-            self.route.not_before = shared.now.after(GUESS_PAUSE);
+            self.route.not_before = context.now.after(GUESS_PAUSE);
         }
     }
 
     /// The local replica has learnt who leads.
-    pub(crate) fn leader_changed(&mut self, shared: &mut Shared, leader: Option<ReplicaId>) {
+    pub(crate) fn leader_changed(&mut self, context: &mut DiskContext, leader: Option<ReplicaId>) {
         if leader.is_some() {
             self.route.leader = leader;
-            self.route.not_before = shared.now;
-            self.pump(shared);
+            self.route.not_before = context.now;
+            self.pump(context);
         }
     }
 
     /// A link broke: what was sent over it is in doubt.
-    pub(crate) fn link_lost(&mut self, shared: &mut Shared, disk: DiskId) {
+    pub(crate) fn link_lost(&mut self, context: &mut DiskContext, disk: DiskId) {
         if self
             .parts
             .values()
             .any(|part| part.sent.is_some_and(|sent| sent.disk == disk))
         {
-            self.fail_over(shared);
+            self.fail_over(context);
         }
         self.attachment.link_lost(disk);
         self.background.recall(disk);
-        self.pump(shared);
+        self.pump(context);
     }
 
     /// A link is up: a guess may get through now.
-    pub(crate) fn link_up(&mut self, shared: &mut Shared) {
-        self.route.not_before = shared.now;
-        self.pump(shared);
+    pub(crate) fn link_up(&mut self, context: &mut DiskContext) {
+        self.route.not_before = context.now;
+        self.pump(context);
     }
 
     /// The volume's voters are others by now. What was sent to one that is none any more is answered, or times out.
-    pub(crate) fn update_members(&mut self, shared: &mut Shared, revision: LogIndex, voters: &[Member]) {
+    pub(crate) fn update_members(&mut self, context: &mut DiskContext, revision: LogIndex, voters: &[Member]) {
         if revision <= self.revision || voters.is_empty() {
             return;
         }
         self.revision = revision;
         self.voters = voters.to_vec();
-        self.local = local_voter(voters, shared);
-        self.note_generation(shared, generation_of(revision.get()));
-        self.route.not_before = shared.now;
+        self.local = local_voter(voters, context);
+        self.note_generation(context, generation_of(revision.get()));
+        self.route.not_before = context.now;
     }
 
-    pub(super) fn pause(&mut self, shared: &Shared) {
-        self.route.not_before = shared.now.after(RETRY_PAUSE);
+    pub(super) fn pause(&mut self, context: &DiskContext) {
+        self.route.not_before = context.now.after(RETRY_PAUSE);
     }
 
     /// What was sent is in doubt: everything is sent again, writes under a new epoch.
-    pub(super) fn fail_over(&mut self, shared: &Shared) {
+    pub(super) fn fail_over(&mut self, context: &DiskContext) {
         let mut has_doubtful_write = false;
         let mut asked = BTreeSet::new();
         for (number, part) in self.parts.iter_mut() {
@@ -272,7 +272,7 @@ impl Gateway {
                 has_doubtful_write |= part.is_write();
             }
         }
-        if has_doubtful_write && !mutated!(shared.seeded, ResendsUnderSameEpoch) {
+        if has_doubtful_write && !mutated!(context.seeded, ResendsUnderSameEpoch) {
             self.attachment.doubt();
         }
         self.route.leader = None;
@@ -283,10 +283,10 @@ impl Gateway {
         if self
             .route
             .told_at
-            .is_none_or(|told| shared.now.since(told) >= TELL_PAUSE)
+            .is_none_or(|told| context.now.since(told) >= TELL_PAUSE)
         {
-            self.route.told_at = Some(shared.now);
-            tracing::info!(group = %self.spec.group, node = %shared.config.node, unsent = self.unsent.len(), "failing over");
+            self.route.told_at = Some(context.now);
+            tracing::info!(group = %self.spec.group, node = %context.config.node, unsent = self.unsent.len(), "failing over");
         }
     }
 
@@ -307,34 +307,34 @@ impl Gateway {
     /// Whether a request is given up. Its timeout runs from `since` at the earliest.
     fn is_late(
         &self,
-        shared: &Shared,
+        context: &DiskContext,
         sent: &SentRequest,
         leader: Option<ReplicaId>,
         since: Timestamp,
         timeout: Duration,
     ) -> bool {
         match leader {
-            Some(leader) if leader == sent.to => self.probe.waited(shared, sent.disk, sent.at.max(since)) > timeout,
-            Some(_) => shared.now.since(sent.at) > GUESS_TIMEOUT,
-            None => self.probe.waited(shared, sent.disk, sent.at) > GUESS_TIMEOUT,
+            Some(leader) if leader == sent.to => self.probe.waited(context, sent.disk, sent.at.max(since)) > timeout,
+            Some(_) => context.now.since(sent.at) > GUESS_TIMEOUT,
+            None => self.probe.waited(context, sent.disk, sent.at) > GUESS_TIMEOUT,
         }
     }
 
-    pub(super) fn check_timeouts(&mut self, shared: &mut Shared) {
-        let now = shared.now;
-        let timeout: Duration = self.probe.request_timeout(shared);
+    pub(super) fn check_timeouts(&mut self, context: &mut DiskContext) {
+        let now = context.now;
+        let timeout: Duration = self.probe.request_timeout(context);
         let leader = self.route.leader;
         // No request to a local leader is lost, and sending it again would only add to the load that delays it.
-        let is_only_busy: bool = self.is_led_here() && !shared.latency.is_stalled(now);
+        let is_only_busy: bool = self.is_led_here() && !context.latency.is_stalled(now);
         let part_timeout: Duration = if is_only_busy {
-            shared.config.timing.request_timeout * (1 << DOUBLINGS_MAX)
+            context.config.timing.request_timeout * (1 << DOUBLINGS_MAX)
         } else {
             timeout
         };
         let advanced_at: Timestamp = self.requests.advanced_at;
         let is_elsewhere: bool = !self.is_led_here();
-        self.give_up_direct_reads(shared, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
-        let is_late = |sent: &SentRequest| self.is_late(shared, sent, leader, advanced_at, part_timeout);
+        self.give_up_direct_reads(context, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
+        let is_late = |sent: &SentRequest| self.is_late(context, sent, leader, advanced_at, part_timeout);
         if self.parts.values().any(|part| part.sent.as_ref().is_some_and(is_late)) {
             let known = self.route.leader.filter(|leader| {
                 self.parts
@@ -342,17 +342,17 @@ impl Gateway {
                     .all(|part| part.sent.is_none_or(|sent| sent.to != *leader || !is_late(&sent)))
             });
             if leader.is_some() && known.is_none() {
-                self.note_timeout(shared);
+                self.note_timeout(context);
             }
-            self.fail_over(shared);
+            self.fail_over(context);
             self.route.leader = known;
         }
         if let Some(sent) = self.attachment.asked()
-            && self.is_late(shared, &sent, leader, sent.at, timeout)
+            && self.is_late(context, &sent, leader, sent.at, timeout)
         {
             let asked: ReplicaId = sent.to;
             if leader == Some(asked) {
-                self.note_timeout(shared);
+                self.note_timeout(context);
             }
             self.attachment.doubt();
             self.route.leader = None;
@@ -361,66 +361,67 @@ impl Gateway {
     }
 
     /// Tells the leader that the holder is alive, so that nobody takes the volume from an idle one.
-    pub(super) fn keep_alive(&mut self, shared: &mut Shared) {
-        let period = shared.config.timing.holder_timeout / 5;
+    pub(super) fn keep_alive(&mut self, context: &mut DiskContext) {
+        let period = context.config.timing.holder_timeout / 5;
         let Some(epoch) = self.attachment.epoch() else { return };
-        let is_due: bool = shared.now.since(self.route.kept_alive_at) >= period;
-        if !is_due || !self.serves_volume() || !self.hears_leader(shared, period * 3) {
+        let is_due: bool = context.now.since(self.route.kept_alive_at) >= period;
+        if !is_due || !self.serves_volume() || !self.hears_leader(context, period * 3) {
             return;
         }
-        self.route.kept_alive_at = shared.now;
-        self.tell(shared, GatewayOp::KeepAlive { epoch });
+        self.route.kept_alive_at = context.now;
+        self.tell(context, GatewayOp::KeepAlive { epoch });
     }
 
     /// Asks the leader to hand over to the local replica: reads then cross no network, and writes one hop less.
-    pub(super) fn prefer_local_leader(&mut self, shared: &mut Shared) {
+    pub(super) fn prefer_local_leader(&mut self, context: &mut DiskContext) {
         let Some(local) = self.local else {
-            return self.prefer_own_zone(shared);
+            return self.prefer_own_zone(context);
         };
         let is_elsewhere = self.route.leader.is_some_and(|leader| leader != local);
         let is_due = self
             .route
             .preferred_at
-            .is_none_or(|at| self.attachment.epoch().is_some() && shared.now.since(at) >= PREFER_PAUSE);
-        let wants_to_lead: bool =
-            shared.config.limits.move_leadership && !shared.avoids_leading && !shared.latency.is_suspect(shared.now);
+            .is_none_or(|at| self.attachment.epoch().is_some() && context.now.since(at) >= PREFER_PAUSE);
+        let wants_to_lead: bool = context.config.limits.move_leadership
+            && !context.avoids_leading
+            && !context.latency.is_suspect(context.now);
         if !(wants_to_lead && is_elsewhere && is_due && self.serves_volume()) {
             return;
         }
-        self.route.preferred_at = Some(shared.now);
-        self.tell(shared, GatewayOp::TransferLeader { to: local });
+        self.route.preferred_at = Some(context.now);
+        self.tell(context, GatewayOp::TransferLeader { to: local });
     }
 
     /// Without a local replica, asks for a leader in this zone: reads then cross no zone, and writes one less. The pauses grow, because
     /// the gateway cannot see why that replica may keep handing leadership back.
-    fn prefer_own_zone(&mut self, shared: &mut Shared) {
+    fn prefer_own_zone(&mut self, context: &mut DiskContext) {
         let pause: Duration = PREFER_PAUSE * (1 << self.route.zone_requests.saturating_sub(1).min(DOUBLINGS_MAX));
         let is_due: bool = self
             .route
             .preferred_at
-            .is_none_or(|at| self.attachment.epoch().is_some() && shared.now.since(at) >= pause);
-        if !(is_due && shared.config.limits.move_leadership && self.route.leader.is_some() && self.serves_volume()) {
+            .is_none_or(|at| self.attachment.epoch().is_some() && context.now.since(at) >= pause);
+        if !(is_due && context.config.limits.move_leadership && self.route.leader.is_some() && self.serves_volume()) {
             return;
         }
-        let mut near = self.voters.iter().filter(|voter| shared.zone.contains(&voter.node));
+        let mut near = self.voters.iter().filter(|voter| context.zone.contains(&voter.node));
         if !near.clone().any(|voter| self.is_leader(voter.replica))
-            && let Some(&Member { replica, .. }) = near.find(|voter| shared.links.is_up(voter.disk))
+            && let Some(&Member { replica, .. }) = near.find(|voter| context.links.is_up(voter.disk))
         {
-            self.route.preferred_at = Some(shared.now);
+            self.route.preferred_at = Some(context.now);
             self.route.zone_requests = self.route.zone_requests.saturating_add(1);
-            self.tell(shared, GatewayOp::TransferLeader { to: replica });
+            self.tell(context, GatewayOp::TransferLeader { to: replica });
         }
     }
 
     /// Sends what wants no reply.
-    fn tell(&mut self, shared: &mut Shared, op: GatewayOp) {
-        if let Some(member) = self.target(shared) {
-            self.tell_member(shared, member.replica, op);
+    fn tell(&mut self, context: &mut DiskContext, op: GatewayOp) {
+        if let Some(member) = self.target(context) {
+            self.tell_member(context, member.replica, op);
         }
     }
 
     /// The same, to this member.
-    pub(super) fn tell_member(&self, shared: &mut Shared, to: ReplicaId, op: GatewayOp) {
+    pub(super) fn tell_member(&self, context: &mut DiskContext, to: ReplicaId, op: GatewayOp) {
         let Some(&Member { disk, .. }) = self.voters.iter().find(|member| member.replica == to) else {
             return;
         };
@@ -430,10 +431,10 @@ impl Gateway {
             revision: self.revision,
             op,
         };
-        if disk == shared.config.disk {
-            shared.local_requests.push_back(request);
+        if disk == context.config.disk {
+            context.local_requests.push_back(request);
         } else {
-            shared.send(disk, PeerMessage::Request(request));
+            context.send(disk, PeerMessage::Request(request));
         }
     }
 
@@ -484,7 +485,7 @@ fn operation_for(piece: &PartKind, epoch: Epoch) -> GatewayOp {
         },
         PartKind::Blocks(RequestPiece::Reservations(None)) => GatewayOp::ReadReservations,
         PartKind::Blocks(RequestPiece::Reservations(Some(table))) => GatewayOp::WriteReservations { epoch, table },
-        PartKind::Hand(Handing {
+        PartKind::Hand(AttachmentChange {
             holder,
             mode,
             requester,

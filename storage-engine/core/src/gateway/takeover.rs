@@ -17,7 +17,7 @@ use cairn_api::ids::NodeId;
 use super::attachment::BUSY_GRACE;
 use super::limit::Held;
 use super::{Client, Device, Gateway, reply_now};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DeviceId, Report, Writer};
 use crate::time::Timestamp;
 
@@ -59,28 +59,28 @@ impl Device {
 
 impl Gateway {
     /// Keeps a write until its client is the writer, or is refused.
-    pub(super) fn hold(&mut self, shared: &mut Shared, request: Held) {
+    pub(super) fn hold(&mut self, context: &mut DiskContext, request: Held) {
         self.takeover.held.push(request);
         if self.takeover.held.len() == 1 {
-            self.ask_for_takeover(shared);
+            self.ask_for_takeover(context);
         }
     }
 
-    pub(super) fn check_takeover(&mut self, shared: &mut Shared) {
-        if !self.takeover.held.is_empty() && shared.now.since(self.takeover.asked_at) >= ASK_PAUSE {
-            self.ask_for_takeover(shared);
+    pub(super) fn check_takeover(&mut self, context: &mut DiskContext) {
+        if !self.takeover.held.is_empty() && context.now.since(self.takeover.asked_at) >= ASK_PAUSE {
+            self.ask_for_takeover(context);
         }
     }
 
-    fn ask_for_takeover(&mut self, shared: &mut Shared) {
-        self.takeover.asked_at = shared.now;
+    fn ask_for_takeover(&mut self, context: &mut DiskContext) {
+        self.takeover.asked_at = context.now;
         let waiting: BTreeSet<DeviceId> = self.takeover.held.iter().map(|held| held.device).collect();
         for client in waiting.iter().filter_map(|device| self.devices.get(device)?.sharer) {
-            shared.report(Report::WantsTakeover(self.spec.group, client));
+            context.report(Report::WantsTakeover(self.spec.group, client));
         }
     }
 
-    pub(super) fn set_writer(&mut self, shared: &mut Shared, writer: Writer) {
+    pub(super) fn set_writer(&mut self, context: &mut DiskContext, writer: Writer) {
         if writer.term <= self.takeover.writer.term {
             return;
         }
@@ -91,28 +91,28 @@ impl Gateway {
             }
         }
         if self.attachment.term().is_some_and(|held| held < writer.term) {
-            self.hold_for(shared, shared.config.node);
+            self.hold_for(context, context.config.node);
         }
         let holder: NodeId = ClientId::of_term(writer.term).to_holder();
         if self.devices.values().any(|device| device.holder == holder) {
-            self.welcome(shared, holder);
+            self.welcome(context, holder);
         }
         for held in std::mem::take(&mut self.takeover.held) {
-            self.start(shared, None, held);
+            self.start(context, None, held);
         }
     }
 
     /// Fails a client's held writes. Unless it is fenced they wait for a while first, because the other client may be detaching.
-    pub(crate) fn refuse_takeover(&mut self, shared: &mut Shared, client: ClientId, error: &BlockError) {
+    pub(crate) fn refuse_takeover(&mut self, context: &mut DiskContext, client: ClientId, error: &BlockError) {
         let patience: Duration = match error {
             BlockError::Fenced { .. } => Duration::ZERO,
-            _ => shared.config.timing.holder_timeout + BUSY_GRACE,
+            _ => context.config.timing.holder_timeout + BUSY_GRACE,
         };
         self.takeover.held.retain(|held| {
             let sharer: Option<ClientId> = self.devices.get(&held.device).and_then(|device| device.sharer);
-            let fails: bool = sharer == Some(client) && shared.now.since(held.since) >= patience;
+            let fails: bool = sharer == Some(client) && context.now.since(held.since) >= patience;
             if fails {
-                reply_now(shared, Client::Device(held.device, held.tag), Err(error.clone()));
+                reply_now(context, Client::Device(held.device, held.tag), Err(error.clone()));
             }
             !fails
         });

@@ -10,7 +10,7 @@ use cairn_api::units::BLOCK_SIZE;
 
 use super::plan::RequestPiece;
 use super::{Gateway, PartKind};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::links::LIGHT_BYTES_MAX;
 use crate::mutation::mutated;
 use crate::ring::Ring;
@@ -87,23 +87,23 @@ impl Gateway {
     /// Whether a request may be sent to this disk now. If not, a reply or a turn at the link lets the gateway go on.
     ///
     /// A retry is paced by its pause instead. Or writes that wait for space could fill the window, and keep out those that free some.
-    pub(super) fn has_window(&self, shared: &mut Shared, disk: DiskId, payload: Payload, is_retry: bool) -> bool {
-        let is_remote: bool = disk != shared.config.disk;
+    pub(super) fn has_window(&self, context: &mut DiskContext, disk: DiskId, payload: Payload, is_retry: bool) -> bool {
+        let is_remote: bool = disk != context.config.disk;
         let is_write: bool = payload.write_bytes > 0;
         let own_bytes: usize = match payload.read_bytes {
-            _ if mutated!(shared.seeded, GatewayIgnoresWindow) => return true,
+            _ if mutated!(context.seeded, GatewayIgnoresWindow) => return true,
             _ if is_write => self.requests.total.write_bytes,
             1.. if is_remote => self.requests.total.read_bytes,
             _ => return true,
         };
         if own_bytes >= LIGHT_BYTES_MAX && !is_retry {
-            let window_bytes: usize = shared.window_bytes(disk);
-            let busy: &mut BTreeSet<GroupId> = shared.links.busy_gateways.entry(disk).or_default();
+            let window_bytes: usize = context.window_bytes(disk);
+            let busy: &mut BTreeSet<GroupId> = context.links.busy_gateways.entry(disk).or_default();
             busy.insert(self.spec.group);
             if own_bytes >= window_bytes / busy.len() {
                 return false;
             }
         }
-        !(is_write && is_remote) || shared.may_queue_write(disk, self.spec.group)
+        !(is_write && is_remote) || context.may_queue_write(disk, self.spec.group)
     }
 }

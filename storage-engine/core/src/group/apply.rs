@@ -16,7 +16,7 @@ use raft::eraftpb::Entry;
 
 use super::members::header_of;
 use super::{Group, Proposal, history};
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::Stage;
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::membership::first_epoch;
@@ -140,24 +140,24 @@ pub(crate) fn evicted_for(header: &EntryHeader, map: &BlockMap) -> Missing {
 impl Group {
     /// Applies what is committed, in order, up to an entry that has to wait: for leaves that are evicted, or until a checkpoint has
     /// written what has changed ([`crate::disk::pager`]). What waits is tried in each turn.
-    pub(super) fn apply(&mut self, shared: &mut Shared, mut committed: Vec<Entry>) {
+    pub(super) fn apply(&mut self, context: &mut DiskContext, mut committed: Vec<Entry>) {
         if committed.is_empty() && self.unapplied.is_empty() {
             return;
         }
-        let is_disordered = mutated!(shared.seeded, AppliedOutOfOrder);
+        let is_disordered = mutated!(context.seeded, AppliedOutOfOrder);
         if is_disordered {
             committed.chunks_exact_mut(2).for_each(<[Entry]>::reverse);
         }
         self.unapplied.extend(committed);
         if self.map.transfer().is_some() && !self.unapplied.is_empty() {
-            self.abandon_transfer(shared);
-            return shared.pager.wait(self.spec.group);
+            self.abandon_transfer(context);
+            return context.pager.wait(self.spec.group);
         }
         let before = self.applied;
         while self
             .unapplied
             .front()
-            .is_some_and(|entry| self.may_apply(shared, entry))
+            .is_some_and(|entry| self.may_apply(context, entry))
         {
             let Some(entry) = self.unapplied.pop_front() else { break };
             assert!(
@@ -166,33 +166,33 @@ impl Group {
                 entry.index,
                 self.applied
             );
-            self.apply_entry(shared, &entry);
+            self.apply_entry(context, &entry);
             self.applied = self.applied.max(entry.index);
             self.applied_term = self.applied_term.max(entry.term);
         }
         if !self.unapplied.is_empty() {
-            shared.pager.wait(self.spec.group);
+            context.pager.wait(self.spec.group);
         }
         let applied = self.applied;
         if applied == before {
             return;
         }
         self.early_acks.applied(applied);
-        self.account(shared);
-        self.note_floor(shared);
+        self.account(context);
+        self.note_floor(context);
         self.node.advance_apply_to(applied);
-        self.continue_swap(shared);
+        self.continue_swap(context);
         if !self.is_external() {
             self.node
                 .mut_store()
-                .evict(applied, shared.config.limits.headers_kept_max);
+                .evict(applied, context.config.limits.headers_kept_max);
         }
     }
 
     /// Whether nothing keeps the entry from being applied; asks for what is evicted.
-    fn may_apply(&self, shared: &mut Shared, entry: &Entry) -> bool {
-        let do_trims_pause: bool = shared.now < shared.trims.resumes;
-        if !self.map.is_any_evicted() && !shared.pager.holds_back() && !do_trims_pause {
+    fn may_apply(&self, context: &mut DiskContext, entry: &Entry) -> bool {
+        let do_trims_pause: bool = context.now < context.trims.resumes;
+        if !self.map.is_any_evicted() && !context.pager.holds_back() && !do_trims_pause {
             return true;
         }
         let Ok(header) = EntryHeader::decode(header_of(entry)) else {
@@ -204,7 +204,7 @@ impl Group {
         );
         let missing = evicted_for(&header, &self.map);
         let is_all_here = missing.is_empty();
-        shared.load(self.spec.group, &self.map, missing);
+        context.load(self.spec.group, &self.map, missing);
         let is_paused: bool = do_trims_pause
             && matches!(
                 header,
@@ -213,40 +213,40 @@ impl Group {
                     ..
                 }
             );
-        is_all_here && !is_paused && !(changes_map && shared.pager.holds_back())
+        is_all_here && !is_paused && !(changes_map && context.pager.holds_back())
     }
 
     /// Asks for the leaves that an entry will need, while it is on its way to the disk and to the other replicas.
-    pub(super) fn load_ahead(&self, shared: &mut Shared, header: &Bytes) {
+    pub(super) fn load_ahead(&self, context: &mut DiskContext, header: &Bytes) {
         if self.map.is_any_evicted()
             && let Ok(header) = EntryHeader::decode(header)
         {
-            shared.load(self.spec.group, &self.map, evicted_for(&header, &self.map));
+            context.load(self.spec.group, &self.map, evicted_for(&header, &self.map));
         }
     }
 
-    fn apply_entry(&mut self, shared: &mut Shared, entry: &Entry) {
+    fn apply_entry(&mut self, context: &mut DiskContext, entry: &Entry) {
         let outcome = if header_of(entry).is_empty() {
             ApplyOutcome::Done
         } else {
-            self.apply_data(shared, entry)
+            self.apply_data(context, entry)
         };
         let Some(proposal) = self.take_proposal(entry.index) else {
             return;
         };
         if proposal.term != entry.term {
             // Another leader's entry took the index: the proposal is gone for good.
-            shared.reply(
+            context.reply(
                 self.spec.group,
                 proposal.origin,
                 GatewayResult::NotLeader { leader: self.leader() },
             );
             return;
         }
-        self.measure_commit(shared, &proposal);
+        self.measure_commit(context, &proposal);
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.holder.is_nil() {
             if let Some(cancelled) = self.revert() {
-                return super::snapshot::reply(shared, self.spec.group, proposal.origin, cancelled.target);
+                return super::snapshot::reply(context, self.spec.group, proposal.origin, cancelled.target);
             }
             self.holder_at = Some(proposal.origin.unasked());
         }
@@ -256,11 +256,11 @@ impl Group {
             ApplyOutcome::Attached(epoch) => GatewayResult::Attached { epoch },
             ApplyOutcome::Fenced(epoch) => GatewayResult::Failed(BlockError::Fenced { current: epoch.get() }),
             ApplyOutcome::AttachLost | ApplyOutcome::Void | ApplyOutcome::Members(_) => GatewayResult::Retry,
-            ApplyOutcome::Snapshot(at) => return super::snapshot::reply(shared, self.spec.group, proposal.origin, at),
+            ApplyOutcome::Snapshot(at) => return super::snapshot::reply(context, self.spec.group, proposal.origin, at),
             ApplyOutcome::Spent => GatewayResult::Failed(super::snapshot::SPENT),
             ApplyOutcome::External => return self.external.expect_reply(entry.index, proposal.origin),
         };
-        shared.reply(self.spec.group, proposal.origin, result);
+        context.reply(self.spec.group, proposal.origin, result);
     }
 
     /// The proposal at `index`, which is about to be answered.
@@ -270,14 +270,14 @@ impl Group {
         Some(proposal)
     }
 
-    pub(super) fn measure_commit(&self, shared: &mut Shared, proposal: &Proposal) {
-        shared.measured(Stage::Commit, proposal.since);
+    pub(super) fn measure_commit(&self, context: &mut DiskContext, proposal: &Proposal) {
+        context.measured(Stage::Commit, proposal.since);
         if proposal.bytes > 0 && !self.is_external() {
-            shared.throttle.served(Kind::Commit, proposal.since, shared.now);
+            context.throttle.served(Kind::Commit, proposal.since, context.now);
         }
     }
 
-    fn apply_data(&mut self, shared: &mut Shared, entry: &Entry) -> ApplyOutcome {
+    fn apply_data(&mut self, context: &mut DiskContext, entry: &Entry) -> ApplyOutcome {
         let header = match EntryHeader::decode(header_of(entry)) {
             Ok(header) => header,
             // It was encoded by a leader of this version and its checksum held: there is no way to go on from here.
@@ -301,31 +301,31 @@ impl Group {
             &mut self.map,
             (&mut self.epoch, &mut self.holder),
             &mut self.reservations,
-            shared.seeded,
+            context.seeded,
         );
         if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {
             let blocks = u64::from(header.payload_blocks());
-            shared.segments.born(DiskRun::new(payload_block, blocks));
+            context.segments.born(DiskRun::new(payload_block, blocks));
         }
         if matches!(header, EntryHeader::Zero { .. }) {
-            shared
+            context
                 .trims
-                .freed(shared.now, allocated_before - self.map.allocated_blocks());
+                .freed(context.now, allocated_before - self.map.allocated_blocks());
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {
                 tracing::info!(group = %self.spec.group, %epoch, holder = %self.holder, "attached");
                 // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
                 if self.holder != holder_before {
-                    self.holder_heard = shared.now;
-                    self.tell_former_holder(shared, holder_before, epoch);
+                    self.holder_heard = context.now;
+                    self.tell_former_holder(context, holder_before, epoch);
                 }
                 outcome
             }
-            ApplyOutcome::Members(change) => self.apply_members(shared, entry.index, &change),
+            ApplyOutcome::Members(change) => self.apply_members(context, entry.index, &change),
             ApplyOutcome::Snapshot(_) => {
                 // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
-                self.remember(shared);
+                self.remember(context);
                 outcome
             }
             outcome => outcome,
@@ -334,12 +334,12 @@ impl Group {
 
     /// Tells the gateway through which the volume was used that it was taken away, so that it can tell who was connected then from who
     /// comes later. If the word is lost, it finds out with its next write.
-    fn tell_former_holder(&mut self, shared: &mut Shared, former: NodeId, epoch: Epoch) {
+    fn tell_former_holder(&mut self, context: &mut DiskContext, former: NodeId, epoch: Epoch) {
         // A leader that has not heard of the holder yet knows where a node with a replica serves its clients.
         let member = || self.membership.all().find(|member| member.node == former);
         let at_member = || {
             member().map(|member| match member.disk {
-                disk if disk == shared.config.disk => Origin::Local(0),
+                disk if disk == context.config.disk => Origin::Local(0),
                 disk => Origin::Peer(disk, 0),
             })
         };
@@ -349,20 +349,20 @@ impl Group {
             && self.is_leader()
         {
             let fenced = BlockError::Fenced { current: epoch.get() };
-            shared.reply(self.spec.group, gateway, GatewayResult::Failed(fenced));
+            context.reply(self.spec.group, gateway, GatewayResult::Failed(fenced));
         }
     }
 
     /// This replica leads no more: whether its proposals are committed is decided elsewhere. Gateways take a new epoch
     /// and send again; what commits all the same is either fenced or was first.
-    pub(super) fn abandon_proposals(&mut self, shared: &mut Shared) {
+    pub(super) fn abandon_proposals(&mut self, context: &mut DiskContext) {
         self.proposal_bytes = 0;
         self.swap = None;
         for proposal in std::mem::take(&mut self.proposals).into_values() {
             match proposal.origin {
-                Origin::Command(id) => shared.end_command(id, Err(crate::event::CommandError::Uncertain)),
+                Origin::Command(id) => context.end_command(id, Err(crate::event::CommandError::Uncertain)),
                 origin => {
-                    shared.reply(
+                    context.reply(
                         self.spec.group,
                         origin,
                         GatewayResult::NotLeader { leader: self.leader() },
@@ -373,20 +373,20 @@ impl Group {
     }
 
     /// The fault of [`mutated`]'s `AcksBeforeMajority`.
-    pub(super) fn acknowledge_unsafely(&mut self, shared: &mut Shared, entries: RangeInclusive<u64>) {
+    pub(super) fn acknowledge_unsafely(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
         let is_payload = |proposal: &&Proposal| proposal.bytes > 0 && !matches!(proposal.origin, Origin::Command(_));
         for proposal in self.proposals.range(entries).filter(is_payload) {
-            shared.reply(self.spec.group, proposal.origin, GatewayResult::Done);
+            context.reply(self.spec.group, proposal.origin, GatewayResult::Done);
         }
     }
 
     /// Ends what a request waits for when its proposal never reached the log.
-    pub(super) fn refuse_not_leading(&self, shared: &mut Shared, origin: Origin) {
+    pub(super) fn refuse_not_leading(&self, context: &mut DiskContext, origin: Origin) {
         if let Origin::Command(id) = origin {
             let leader = self.leader_member().cloned();
-            shared.end_command(id, Err(crate::event::CommandError::NotLeader { leader }));
+            context.end_command(id, Err(crate::event::CommandError::NotLeader { leader }));
         } else {
-            shared.reply(
+            context.reply(
                 self.spec.group,
                 origin,
                 GatewayResult::NotLeader { leader: self.leader() },

@@ -13,7 +13,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::Lba;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::base::{self, ShownContent};
 use crate::disk::pager::Unseen;
 use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply};
@@ -28,7 +28,7 @@ impl Group {
     /// The first part, from a block on, of what changed from one snapshot to a later one.
     pub(crate) fn changes(
         &self,
-        shared: &Shared,
+        context: &DiskContext,
         groups: &BTreeMap<GroupId, Self>,
         request: ChangesRequest,
     ) -> Result<CommandReply, Unseen<CommandError>> {
@@ -53,7 +53,7 @@ impl Group {
             )));
         }
         let ChangedRows { rows, next } = if from.is_none() && self.map.base().is_some() {
-            self.allocated(shared, groups, to, request.lba)?
+            self.allocated(context, groups, to, request.lba)?
         } else {
             let looked = self
                 .map
@@ -91,12 +91,12 @@ impl Group {
     /// that is sure to lead.
     fn allocated(
         &self,
-        shared: &Shared,
+        context: &DiskContext,
         groups: &BTreeMap<GroupId, Self>,
         to: View<'_>,
         lba: Lba,
     ) -> Result<ChangedRows, Unseen<CommandError>> {
-        let is_leased = self.lease_end(shared).is_some_and(|end| shared.now < end);
+        let is_leased = self.lease_end(context).is_some_and(|end| context.now < end);
         if !is_leased || !self.leads_with_all_applied() {
             let leader = self.leader_member().filter(|_| !self.is_leader()).cloned();
             return Err(Unseen::Refused(CommandError::NotLeader { leader }));

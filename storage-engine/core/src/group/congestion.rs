@@ -6,57 +6,57 @@ use cairn_api::ids::{DiskId, ReplicaId};
 use raft::StateRole;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 impl Group {
     /// Whether less than an election timeout has passed, not counting the delay of the link to a follower.
-    pub(super) fn is_recent(&self, shared: &Shared, replica: ReplicaId, at: Timestamp) -> bool {
-        let timeout: Duration = shared.config.timing.election_timeout();
-        shared.now.since(at) < timeout
+    pub(super) fn is_recent(&self, context: &DiskContext, replica: ReplicaId, at: Timestamp) -> bool {
+        let timeout: Duration = context.config.timing.election_timeout();
+        context.now.since(at) < timeout
             || self
                 .address(replica)
-                .is_some_and(|disk| shared.now.since(at) < timeout + shared.follower_delay(disk))
+                .is_some_and(|disk| context.now.since(at) < timeout + context.follower_delay(disk))
     }
 
     /// Whether a member has had no time yet to answer this leader over a congested link.
     #[cold]
-    pub(super) fn awaits_first_answer(&self, shared: &Shared, replica: ReplicaId) -> bool {
-        self.address(replica).is_some_and(|disk| shared.is_congested(disk))
-            && self.is_recent(shared, replica, self.leading.since.max(self.hibernation.woke_at))
+    pub(super) fn awaits_first_answer(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        self.address(replica).is_some_and(|disk| context.is_congested(disk))
+            && self.is_recent(context, replica, self.leading.since.max(self.hibernation.woke_at))
     }
 
     /// Whether another campaign would void votes that a congested link may still carry.
-    pub(super) fn awaits_delayed_votes(&self, shared: &Shared) -> bool {
+    pub(super) fn awaits_delayed_votes(&self, context: &DiskContext) -> bool {
         self.node.raft.state == StateRole::Candidate
             && self
                 .membership
                 .voters
                 .iter()
-                .any(|voter| shared.is_congested(voter.disk))
+                .any(|voter| context.is_congested(voter.disk))
     }
 
     /// Whether a transfer of leadership to a member would be abandoned before its answer arrives.
-    pub(super) fn is_too_delayed_to_lead(&self, shared: &Shared, replica: ReplicaId) -> bool {
+    pub(super) fn is_too_delayed_to_lead(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         self.address(replica)
-            .is_some_and(|disk| shared.follower_delay(disk) >= shared.config.timing.election_timeout())
+            .is_some_and(|disk| context.follower_delay(disk) >= context.config.timing.election_timeout())
     }
 
     /// The voter's disk with the longest delay.
-    pub(super) fn most_delayed_disk(&self, shared: &Shared) -> Option<DiskId> {
+    pub(super) fn most_delayed_disk(&self, context: &DiskContext) -> Option<DiskId> {
         let disks = self.membership.voters.iter().map(|voter| voter.disk);
-        disks.max_by_key(|disk| shared.link_delay(*disk))
+        disks.max_by_key(|disk| context.link_delay(*disk))
     }
 
     /// Whether this leader has a quorum only with voters behind congested links.
-    pub(super) fn is_quorum_congested(&self, shared: &Shared) -> bool {
-        if !shared.is_any_congested() {
+    pub(super) fn is_quorum_congested(&self, context: &DiskContext) -> bool {
+        if !context.is_any_congested() {
             return false;
         }
-        let live = || self.other_voters().filter(|voter| self.is_live(shared, *voter));
+        let live = || self.other_voters().filter(|voter| self.is_live(context, *voter));
         let is_prompt = |voter: &ReplicaId| {
             self.address(*voter)
-                .is_some_and(|disk| shared.follower_delay(disk).is_zero())
+                .is_some_and(|disk| context.follower_delay(disk).is_zero())
         };
         let needed: usize = self.membership.voters.len() / 2;
         live().count() >= needed && live().filter(is_prompt).count() < needed
@@ -64,29 +64,29 @@ impl Group {
 
     /// Called before a tick of raft-rs. Returns whether that is left out, because it would end the election timeout too early.
     #[cold]
-    pub(super) fn waits_for_links(&mut self, shared: &Shared) -> bool {
-        if self.node.raft.election_elapsed + 1 < shared.config.timing.election_ticks as usize {
+    pub(super) fn waits_for_links(&mut self, context: &DiskContext) -> bool {
+        if self.node.raft.election_elapsed + 1 < context.config.timing.election_ticks as usize {
             self.election.waited_ticks = 0;
             return false;
         }
         let awaited: Option<DiskId> = match self.node.raft.state {
             StateRole::Leader => {
-                self.count_delayed_voters(shared);
+                self.count_delayed_voters(context);
                 None
             }
             StateRole::Follower => self.address(self.leader().unwrap_or(ReplicaId(self.node.raft.vote))),
-            StateRole::Candidate => self.most_delayed_disk(shared),
+            StateRole::Candidate => self.most_delayed_disk(context),
             // Late answers count for its next attempt, which has the same term.
             StateRole::PreCandidate => None,
         };
         self.election.waited_ticks += 1;
-        awaited.is_some_and(|disk| self.election.waited_ticks <= shared.link_delay_ticks(disk))
+        awaited.is_some_and(|disk| self.election.waited_ticks <= context.link_delay_ticks(disk))
     }
 
     /// raft-rs is about to depose a leader that has not heard from a quorum.
-    fn count_delayed_voters(&mut self, shared: &Shared) {
+    fn count_delayed_voters(&mut self, context: &DiskContext) {
         for voter in Vec::from_iter(self.other_voters()) {
-            if self.answers_in_time(shared, voter)
+            if self.answers_in_time(context, voter)
                 && let Some(progress) = self.node.raft.mut_prs().get_mut(voter.get())
             {
                 progress.recent_active = true;

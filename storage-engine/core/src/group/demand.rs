@@ -13,11 +13,11 @@ use cairn_format::peer::RaftMessage;
 
 use super::Group;
 use crate::disk::space::waiters::{DEMAND_LAPSES, Demand};
-use crate::disk::{Room, Shared};
+use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
 
 /// How long a write waits for a minority's garbage collection.
-const MINORITY_PATIENCE: Duration = Duration::from_secs(5);
+const MINORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait at which the rank first rises: more than a heartbeat's period, so that all disks hear of each rank.
 const RANK_MS: u128 = 250;
 
@@ -53,12 +53,12 @@ impl Waiting {
 
 impl Group {
     /// Puts the demand into a leader's message.
-    pub(super) fn tell_demand(&self, shared: &Shared, wire: &mut RaftMessage) {
-        let Demand { blocks, rank } = self.admission.waiting.demand(shared.now);
+    pub(super) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
+        let Demand { blocks, rank } = self.admission.waiting.demand(context.now);
         (wire.free_blocks, wire.room_blocks) = (blocks.into(), rank | DISPENSABLE);
-        if self.rooms.is_full(wire.to) && self.membership.is_voter(wire.to) {
+        if self.follower_space.is_full(wire.to) && self.membership.is_voter(wire.to) {
             let serves = |voter: &ReplicaId| {
-                *voter != wire.to && self.is_live(shared, *voter) && !self.rooms.lacks_capacity(*voter)
+                *voter != wire.to && self.is_live(context, *voter) && !self.follower_space.lacks_capacity(*voter)
             };
             if self.other_voters().filter(serves).count() < self.membership.voters.len() / 2 {
                 wire.room_blocks = rank;
@@ -67,28 +67,28 @@ impl Group {
     }
 
     /// Queues the demand in a leader's message.
-    pub(super) fn hear_demand(&mut self, shared: &mut Shared, wire: &RaftMessage) {
+    pub(super) fn hear_demand(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         let demand: Demand = Demand {
             blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),
             rank: wire.room_blocks & !DISPENSABLE,
         };
-        shared.ledger.waiters.set(wire.group, demand, shared.now);
+        context.ledger.waiters.set(wire.group, demand, context.now);
         self.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
     }
 
     /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
-    pub(super) fn claim_free(&mut self, shared: &mut Shared, blocks: u64) -> bool {
-        let now: Timestamp = shared.now;
+    pub(super) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
+        let now: Timestamp = context.now;
         let demanded: u64 = self.admission.waiting.demand(now).blocks.into();
         if demanded == 0 {
             self.admission.waiting.since = now;
         }
         let needed: u64 = if blocks < demanded { demanded + blocks } else { blocks };
         let fits = |room: Room| room.free_blocks >= needed;
-        let all_have: bool = self.all_have(shared, fits);
-        let is_overdue: bool = now.since(self.admission.waiting.since) >= MINORITY_PATIENCE;
+        let all_have: bool = self.all_have(context, fits);
+        let is_overdue: bool = now.since(self.admission.waiting.since) >= MINORITY_TIMEOUT;
         self.admission.waiting.is_quorum_enough = !all_have && (self.admission.waiting.is_quorum_enough || is_overdue);
-        let is_granted: bool = all_have || (self.admission.waiting.is_quorum_enough && self.quorum_has(shared, fits));
+        let is_granted: bool = all_have || (self.admission.waiting.is_quorum_enough && self.quorum_has(context, fits));
         if blocks >= demanded {
             self.admission.waiting.blocks = if is_granted {
                 0
@@ -96,7 +96,7 @@ impl Group {
                 u32::try_from(blocks).unwrap_or(u32::MAX)
             };
             self.admission.waiting.asked = now;
-            shared
+            context
                 .ledger
                 .waiters
                 .set(self.spec.group, self.admission.waiting.demand(now), now);

@@ -22,7 +22,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::mutation::mutated;
 
 /// Writes of one volume that are acknowledged and not applied, and their payload.
@@ -74,7 +74,7 @@ impl EarlyAcks {
 
 impl Group {
     /// Acknowledges what can be.
-    pub(super) fn acknowledge_committed(&mut self, shared: &mut Shared) {
+    pub(super) fn acknowledge_committed(&mut self, context: &mut DiskContext) {
         let committed: u64 = self.node.raft.raft_log.committed;
         let last: Option<u64> = self.early_acks.writes.back().map(|write| write.index);
         for index in last.unwrap_or(0).max(self.applied) + 1..=committed {
@@ -90,8 +90,8 @@ impl Group {
             let Some(proposal) = self.take_proposal(index) else {
                 return;
             };
-            self.measure_commit(shared, &proposal);
-            shared.reply(self.spec.group, proposal.origin, GatewayResult::Done);
+            self.measure_commit(context, &proposal);
+            context.reply(self.spec.group, proposal.origin, GatewayResult::Done);
             let bytes: u64 = proposal.bytes;
             self.early_acks.bytes += bytes;
             self.early_acks.writes.push_back(Acknowledged { index, blocks, bytes });
@@ -99,13 +99,13 @@ impl Group {
     }
 
     /// The entry that must be applied before these blocks are read, if there is one.
-    pub(super) fn unapplied_write_to(&self, shared: &Shared, blocks: &Range<u64>) -> Option<u64> {
+    pub(super) fn unapplied_write_to(&self, context: &DiskContext, blocks: &Range<u64>) -> Option<u64> {
         let writes: &VecDeque<Acknowledged> = &self.early_acks.writes;
         let overlaps = |write: &&Acknowledged| write.blocks.start < blocks.end && blocks.start < write.blocks.end;
         let last = writes
             .iter()
             .rfind(|write| writes.len() > SEARCHED_MAX || overlaps(write));
-        last.filter(|_| !mutated!(shared.seeded, ReadsPassAcknowledged))
+        last.filter(|_| !mutated!(context.seeded, ReadsPassAcknowledged))
             .map(|write| write.index)
     }
 }

@@ -15,7 +15,7 @@ use cairn_format::peer::RepairSource;
 use super::{Group, LogEntry};
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{Origin, ReadPurpose, Shared, blocks_match};
+use crate::disk::{DiskContext, Origin, ReadPurpose, blocks_match};
 use crate::event::{CommandReply, DiskFault, Report};
 use crate::mutation::mutated;
 
@@ -51,18 +51,18 @@ impl External {
 
 impl Group {
     /// The state machine outside holds everything up to `applied`.
-    pub(crate) fn start_apply(&mut self, shared: &mut Shared, applied: LogIndex) {
+    pub(crate) fn start_apply(&mut self, context: &mut DiskContext, applied: LogIndex) {
         self.external.delivered = Some(applied.get().max(super::BASE));
-        self.deliver_external(shared);
+        self.deliver_external(context);
     }
 
     /// Replies to `origin` when everything up to `index` has been handed over.
-    pub(super) fn external_barrier(&mut self, shared: &mut Shared, index: u64, origin: Origin) {
+    pub(super) fn external_barrier(&mut self, context: &mut DiskContext, index: u64, origin: Origin) {
         self.external.barriers.push((index, origin));
-        self.release_barriers(shared);
+        self.release_barriers(context);
     }
 
-    pub(super) fn deliver_external(&mut self, shared: &mut Shared) {
+    pub(super) fn deliver_external(&mut self, context: &mut DiskContext) {
         if !self.is_external() {
             return;
         }
@@ -71,7 +71,7 @@ impl Group {
                 break;
             }
             if delivered < self.node.store().truncated() {
-                self.skip_to_cut(shared);
+                self.skip_to_cut(context);
                 continue;
             }
             let index = delivered + 1;
@@ -94,38 +94,38 @@ impl Group {
                     };
                     #[allow(clippy::cast_possible_truncation, reason = "a command has at most 1 MiB")]
                     let length = (u64::from(header.payload_blocks()) * BLOCK_BYTES) as u32;
-                    shared.read(payload_block * BLOCK_BYTES, length, purpose);
+                    context.read(payload_block * BLOCK_BYTES, length, purpose);
                 }
                 _ => self.external.delivered = Some(index),
             }
         }
-        self.release_barriers(shared);
+        self.release_barriers(context);
     }
 
-    /// What comes next was cut off the log ([`super::cut`]).
-    fn skip_to_cut(&mut self, shared: &mut Shared) {
+    /// What comes next was cut off the log ([`super::compaction`]).
+    fn skip_to_cut(&mut self, context: &mut DiskContext) {
         let (group, upto) = (self.spec.group, LogIndex(self.node.store().truncated()));
         (self.external.delivered, self.external.lost) = (Some(upto.get()), 0);
-        if !mutated!(shared.seeded, CutUntold) {
-            shared.report(Report::Skipped { group, upto });
+        if !mutated!(context.seeded, CutUntold) {
+            context.report(Report::Skipped { group, upto });
         }
         let later: BTreeMap<u64, Origin> = self.external.replies.split_off(&(upto.get() + 1));
         for (index, origin) in std::mem::replace(&mut self.external.replies, later) {
             if let Origin::Command(id) = origin {
-                shared.end_command(id, Ok(CommandReply::Committed(LogIndex(index))));
+                context.end_command(id, Ok(CommandReply::Committed(LogIndex(index))));
             }
         }
     }
 
     /// A command's payload was read back.
-    pub(crate) fn external_read(&mut self, shared: &mut Shared, index: u64, result: Result<Bytes, DiskFault>) {
+    pub(crate) fn external_read(&mut self, context: &mut DiskContext, index: u64, result: Result<Bytes, DiskFault>) {
         let Some(command) = self.external_command(index) else {
             self.external.is_reading = false;
             return;
         };
         let data = match result {
             Ok(payload) if blocks_match(&payload, &command.block_crcs) => {
-                return self.hand_over_command(shared, index, payload.slice(..command.length as usize));
+                return self.hand_over_command(context, index, payload.slice(..command.length as usize));
             }
             result => result.ok(),
         };
@@ -138,11 +138,11 @@ impl Group {
             crcs: command.block_crcs,
             data,
         };
-        self.find_lost(shared, &loss, Consumer::External { index: index.get() });
+        self.find_lost(context, &loss, Consumer::External { index: index.get() });
     }
 
     /// What was lost of a command's payload is found, or will not be.
-    pub(super) fn external_repaired(&mut self, shared: &mut Shared, index: u64, outcome: RepairOutcome) {
+    pub(super) fn external_repaired(&mut self, context: &mut DiskContext, index: u64, outcome: RepairOutcome) {
         let Some(LoggedCommand { length, .. }) = self.external_command(index) else {
             self.external.is_reading = false;
             return;
@@ -150,7 +150,7 @@ impl Group {
         match outcome {
             RepairOutcome::Found(blocks) => {
                 let payload = Bytes::from(blocks.concat());
-                self.hand_over_command(shared, index, payload.slice(..length as usize));
+                self.hand_over_command(context, index, payload.slice(..length as usize));
             }
             // The next turn reads it again.
             RepairOutcome::Unanswered => self.external.is_reading = false,
@@ -160,7 +160,7 @@ impl Group {
                 self.external.is_reading = false;
             }
             // A meta replica that cannot read its own log must not answer from a stale catalogue: its disk has failed.
-            RepairOutcome::Lost { .. } => shared.report(Report::DiskFailed(format!(
+            RepairOutcome::Lost { .. } => context.report(Report::DiskFailed(format!(
                 "the payload of command {index} of group {} is damaged on every replica that answers",
                 self.spec.group
             ))),
@@ -179,20 +179,20 @@ impl Group {
         }
     }
 
-    fn hand_over_command(&mut self, shared: &mut Shared, index: u64, data: Bytes) {
+    fn hand_over_command(&mut self, context: &mut DiskContext, index: u64, data: Bytes) {
         (self.external.is_reading, self.external.lost) = (false, 0);
         self.external.delivered = Some(index);
-        shared.report(Report::Apply {
+        context.report(Report::Apply {
             group: self.spec.group,
             index: LogIndex(index),
             data,
         });
         if let Some(Origin::Command(id)) = self.external.replies.remove(&index) {
-            shared.end_command(id, Ok(CommandReply::Committed(LogIndex(index))));
+            context.end_command(id, Ok(CommandReply::Committed(LogIndex(index))));
         }
     }
 
-    fn release_barriers(&mut self, shared: &mut Shared) {
+    fn release_barriers(&mut self, context: &mut DiskContext) {
         let Some(delivered) = self.external.delivered else {
             return;
         };
@@ -203,7 +203,7 @@ impl Group {
         let due: Vec<(u64, Origin)> = due;
         for (_, origin) in due {
             if let Origin::Command(id) = origin {
-                shared.end_command(id, Ok(CommandReply::Done));
+                context.end_command(id, Ok(CommandReply::Done));
             }
         }
     }

@@ -7,7 +7,7 @@ use cairn_api::units::BLOCK_BYTES;
 use super::Group;
 use super::storage::FetchedEntry;
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::log::{FrameEntry, FrameRead, parse_frame_entries};
 use crate::map::DiskRun;
@@ -31,7 +31,7 @@ pub(super) struct Fetch {
 
 impl Group {
     /// Starts reading back the old headers that raft-rs has asked for.
-    pub(super) fn start_fetches(&mut self, shared: &mut Shared) {
+    pub(super) fn start_fetches(&mut self, context: &mut DiskContext) {
         for request in self.node.mut_store().take_wanted() {
             // raft-rs asks anew at every proposal while the entries are under way. The follower of a request that is
             // dropped here is served by its twin, or asks again after its next heartbeat.
@@ -62,19 +62,19 @@ impl Group {
                 piece,
                 run: DiskRun::new(
                     offset / BLOCK_BYTES,
-                    u64::from(FrameRead::of(offset).bytes(&shared.log)) / BLOCK_BYTES,
+                    u64::from(FrameRead::of(offset).bytes(&context.log)) / BLOCK_BYTES,
                 ),
             };
             let places: Vec<PiecePlace> = frames.into_iter().enumerate().map(place).collect();
             let group: GroupId = self.spec.group;
-            shared.read_jointly(places, |frames| ReadPurpose::JointFetch { group, fetch, frames });
+            context.read_jointly(places, |frames| ReadPurpose::JointFetch { group, fetch, frames });
         }
     }
 
     /// The beginnings of neighbouring frames were read back. After an error each is read alone, since a payload may have caused it.
     pub(crate) fn joint_fetch_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         fetch: u64,
         frames: &JointPlaces,
         result: &Result<Bytes, DiskFault>,
@@ -82,31 +82,31 @@ impl Group {
         for (place, data) in frames.split(result) {
             let frame: FrameRead = FrameRead::of(place.run.block * BLOCK_BYTES);
             match data {
-                Some(data) => self.fetch_read(shared, fetch, frame, Ok(data)),
-                None => self.fetch(shared, fetch, frame),
+                Some(data) => self.fetch_read(context, fetch, frame, Ok(data)),
+                None => self.fetch(context, fetch, frame),
             }
         }
     }
 
-    fn fetch(&self, shared: &mut Shared, fetch: u64, frame: FrameRead) {
+    fn fetch(&self, context: &mut DiskContext, fetch: u64, frame: FrameRead) {
         let group = self.spec.group;
         let purpose = ReadPurpose::Fetch { group, fetch, frame };
-        shared.read(frame.offset, frame.bytes(&shared.log), purpose);
+        context.read(frame.offset, frame.bytes(&context.log), purpose);
     }
 
     /// A frame's header was read back, or the beginning of one.
     pub(crate) fn fetch_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         fetch: u64,
         frame: FrameRead,
         result: Result<Bytes, DiskFault>,
     ) {
         let group = self.spec.group;
-        if let Some(next) = frame.next(&result, &shared.log) {
-            return self.fetch(shared, fetch, next);
+        if let Some(next) = frame.next(&result, &context.log) {
+            return self.fetch(context, fetch, next);
         }
-        let disk = shared.config.disk;
+        let disk = context.config.disk;
         let entries = result
             .map_err(|fault| fault.to_string())
             .and_then(|bytes| parse_frame_entries(disk, &bytes, group));
@@ -117,7 +117,7 @@ impl Group {
             Ok(entries) => waiting.entries.extend(entries),
             Err(error) if waiting.first == Some(frame.offset) => {
                 tracing::error!(%group, %error, "old entries cannot be read back");
-                shared.header_damaged(frame.offset);
+                context.header_damaged(frame.offset);
             }
             // It was read ahead, and may still be on its way to the disk.
             Err(_) => {}
@@ -147,19 +147,19 @@ impl Group {
             if store.fetched(done.request.low).is_some() || done.request.low <= store.truncated() {
                 self.node.on_entries_fetched(done.request.context);
             } else {
-                self.give_way(shared);
+                self.give_way(context);
             }
         }
     }
 
     /// What a follower lacks cannot be read back here. Payload is fetched from a peer, a frame's header is not: a replica
     /// that has the entries leads on, and sends them. If there is none raft-rs asks again after the next heartbeat.
-    fn give_way(&mut self, shared: &mut Shared) {
+    fn give_way(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             return;
         }
-        if let Some(successor) = self.successor(shared)
-            && self.transfer(shared, successor)
+        if let Some(successor) = self.successor(context)
+            && self.transfer(context, successor)
         {
             tracing::warn!(group = %self.spec.group, %successor, "old entries are lost here: another replica is to lead");
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::Group;
 use crate::disk::base::{self, Shown, ShownContent};
 use crate::disk::pager::Unseen;
-use crate::disk::{Room, Shared};
+use crate::disk::{DiskContext, Room};
 use crate::event::Report;
 use crate::time::Timestamp;
 
@@ -82,7 +82,7 @@ struct FillUnderWay {
 }
 
 /// How long a leader waits for the base to appear on its disk. It can serve no read of the base meanwhile, and then lets another lead.
-const BASE_PATIENCE: Duration = Duration::from_secs(3);
+const BASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a replica that leads a clone does to make it whole.
 #[derive(Default)]
@@ -95,17 +95,17 @@ pub(super) struct Flattening {
 
 impl Group {
     /// Whether it is time to fill more.
-    pub(crate) fn is_to_fill(&self, shared: &Shared) -> bool {
+    pub(crate) fn is_to_fill(&self, context: &DiskContext) -> bool {
         let next = FillUnderWay {
             term: self.term(),
             lba: self.map.filled_blocks(),
         };
         let is_under_way = self.flattening.under_way == Some(next);
-        let may = self.leads_with_all_applied() && !self.is_transferring() && !shared.draining;
+        let may = self.leads_with_all_applied() && !self.is_transferring() && !context.draining;
         self.map.base().is_some_and(|base| !base.is_backup())
             && may
             && !is_under_way
-            && shared.now >= self.flattening.not_before
+            && context.now >= self.flattening.not_before
     }
 
     /// What to fill next; why not if a base is not there, or leaves are evicted.
@@ -129,28 +129,28 @@ impl Group {
     }
 
     /// Does what is planned; without a plan, nothing for a while.
-    pub(crate) fn begin_fill(&mut self, shared: &mut Shared, plan: Option<FillPlan>) {
+    pub(crate) fn begin_fill(&mut self, context: &mut DiskContext, plan: Option<FillPlan>) {
         let (term, was) = (self.term(), self.flattening.baseless.take());
         if plan.is_none() {
             let since: Timestamp = was
                 .filter(|(then, _)| *then == term)
-                .map_or(shared.now, |(_, since)| since);
+                .map_or(context.now, |(_, since)| since);
             self.flattening.baseless = Some((term, since));
-            if shared.now.since(since) >= BASE_PATIENCE {
-                self.hand_over_to_any(shared);
+            if context.now.since(since) >= BASE_TIMEOUT {
+                self.hand_over_to_any(context);
             }
         }
-        let Some(plan) = plan.filter(|plan| self.may_fill(shared, plan)) else {
-            return self.fill_later(shared);
+        let Some(plan) = plan.filter(|plan| self.may_fill(context, plan)) else {
+            return self.fill_later(context);
         };
         self.flattening.under_way = Some(plan.under_way());
-        self.gather_fill(shared, plan);
+        self.gather_fill(context, plan);
     }
 
     /// What was to be filled has been read.
     pub(super) fn fill_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         plan: &FillPlan,
         pieces: &[BlockPiece],
         failure: Option<&GatewayResult>,
@@ -158,11 +158,11 @@ impl Group {
         if self.flattening.under_way != Some(plan.under_way()) {
             return;
         }
-        if failure.is_some() || !self.may_fill(shared, plan) {
+        if failure.is_some() || !self.may_fill(context, plan) {
             if let Some(GatewayResult::Failed(error)) = failure {
                 tracing::error!(group = %self.spec.group, lba = plan.lba, %error, "a clone cannot be filled from its base");
             }
-            return self.fill_later(shared);
+            return self.fill_later(context);
         }
         let header = EntryHeader::Fill {
             lba: Lba(plan.lba),
@@ -171,20 +171,20 @@ impl Group {
         };
         let payload = joined(pieces);
         assert_eq!(payload.len() as u64, plan.bytes(), "all that was planned was read");
-        if !self.append(shared, &header, payload) {
-            return self.fill_later(shared);
+        if !self.append(context, &header, payload) {
+            return self.fill_later(context);
         }
         if let blocks @ 1.. = plan.crcs.len() as u64 {
-            shared.report(Report::Filled { blocks });
+            context.report(Report::Filled { blocks });
         }
     }
 
-    fn fill_later(&mut self, shared: &Shared) {
+    fn fill_later(&mut self, context: &DiskContext) {
         self.flattening.under_way = None;
-        self.flattening.not_before = shared.now.after(PAUSE);
+        self.flattening.not_before = context.now.after(PAUSE);
     }
 
-    fn may_fill(&mut self, shared: &mut Shared, plan: &FillPlan) -> bool {
+    fn may_fill(&mut self, context: &mut DiskContext, plan: &FillPlan) -> bool {
         let is_due = (plan.term, plan.lba) == (self.term(), self.map.filled_blocks());
         if !is_due || !self.leads_with_all_applied() || self.is_transferring() {
             return false;
@@ -192,9 +192,9 @@ impl Group {
         let needed = plan.crcs.len() as u64;
         let has_room = |room: Room| room.room_blocks >= needed;
         plan.crcs.is_empty()
-            || (self.all_have(shared, has_room)
-                && !shared.is_log_full(self.spec.group)
-                && self.claim_free(shared, needed))
+            || (self.all_have(context, has_room)
+                && !context.is_log_full(self.spec.group)
+                && self.claim_free(context, needed))
     }
 }
 

@@ -18,7 +18,7 @@ use cairn_format::peer::{RaftKind, RaftMessage};
 
 use super::Group;
 use crate::disk::base::Query;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::Base;
 
 /// What is known about the completeness of a replica's snapshots.
@@ -57,7 +57,7 @@ impl Group {
     }
 
     /// Whether this replica answers a query without asking a quorum or holding a lease.
-    pub(super) fn serves_snapshot_alone(&self, shared: &Shared, origin: Origin, query: Query) -> bool {
+    pub(super) fn serves_snapshot_alone(&self, context: &DiskContext, origin: Origin, query: Query) -> bool {
         let snapshot: SnapshotId = match query {
             Query::Blocks { snapshot: Some(id), .. } | Query::Status { snapshot: Some(id), .. } => id,
             _ => return false,
@@ -72,6 +72,6 @@ impl Group {
         origin.is_background()
             && self.are_snapshots_complete()
             && !self.map.base().is_some_and(Base::is_backup)
-            && !shared.latency.is_suspect(shared.now)
+            && !context.latency.is_suspect(context.now)
     }
 }

@@ -14,7 +14,7 @@
 //! A proposed entry cannot be withdrawn. If a quorum had no space for it, it would stay uncommitted, and block the truncation of the
 //! log on every disk that has it. Therefore:
 //! - A follower reports only a share of its space to each leader, by the number of groups that write to its disk ([`Writers`]).
-//! - A leader subtracts what it has sent and the follower has not confirmed ([`Rooms::under_way`]).
+//! - A leader subtracts what it has sent and the follower has not confirmed ([`FollowerSpace::under_way`]).
 //! - Space for an entry is reserved as soon as Raft accepts it ([`Group::stage`]), although it is queued only at the end of the turn.
 //!   One turn may bring more than the disk's reserve, and a log that takes the last segment would deadlock garbage collection.
 //!
@@ -26,7 +26,7 @@
 //! # How long a write waits
 //! A failed write can shut a filesystem down. So a write that needs new blocks waits for [`Limits::full_wait`] before it fails, in case
 //! a deletion or trim frees space. After that, further such writes fail at once for as long as they keep arriving. A write that only
-//! waits for garbage collection fails after `COLLECTION_PATIENCE` without progress.
+//! waits for garbage collection fails after `COLLECTION_TIMEOUT` without progress.
 //!
 //! [`Limits::full_wait`]: crate::config::Limits::full_wait
 
@@ -45,7 +45,7 @@ use super::leader_transfer::CLOSE_BYTES_MAX;
 use super::storage::GroupLog;
 use super::zeros::Unapplied;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX, STAGED_KEPT};
-use crate::disk::{Room, Shared};
+use crate::disk::{DiskContext, Room};
 use crate::map::Missing;
 use crate::time::Timestamp;
 
@@ -53,7 +53,7 @@ use crate::time::Timestamp;
 /// when it found the follower behind.
 const KEEPS_UP_WITHIN: Duration = Duration::from_secs(1);
 /// Writes that wait for collection are refused after so long without any of them being taken.
-const COLLECTION_PATIENCE: Duration = Duration::from_secs(60);
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// A follower without capacity that confirms nothing for so long cannot take its next entry.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// The blocks at the start of a range of zeros in which freed data is looked for.
@@ -103,7 +103,7 @@ struct SentBlocks {
 
 /// What followers have said of their disks, and what was sent to them, since this replica leads.
 #[derive(Debug, Default)]
-pub(super) struct Rooms {
+pub(super) struct FollowerSpace {
     heard: BTreeMap<ReplicaId, Heard>,
     /// The last proposals with payload.
     sent: VecDeque<SentBlocks>,
@@ -113,7 +113,7 @@ pub(super) struct Rooms {
     may_catch_up: bool,
 }
 
-impl Rooms {
+impl FollowerSpace {
     /// A follower has said what room it has. Its log is known to match up to `matched`. Its catch-up ends only if it `is_near`.
     /// Returns for how long it has not kept up.
     pub(super) fn heard(
@@ -339,25 +339,25 @@ pub(super) struct Lack {
 
 impl Group {
     /// Keeps the payload of an entry, and room for it, until Raft hands the entry over to be written.
-    pub(super) fn stage(&mut self, shared: &mut Shared, entry: EntryId, payload: Bytes) {
-        shared.log.reserve(&payload);
+    pub(super) fn stage(&mut self, context: &mut DiskContext, entry: EntryId, payload: Bytes) {
+        context.log.reserve(&payload);
         self.staged.push((entry, payload));
     }
 
     /// Gives up what is still staged: Raft had it already, or the replica is dropped.
-    pub(super) fn unstage(&mut self, shared: &mut Shared) {
+    pub(super) fn unstage(&mut self, context: &mut DiskContext) {
         if self.staged.is_empty() {
             return;
         }
         for (_, payload) in self.staged.drain(..) {
-            shared.log.unreserve(&payload);
+            context.log.unreserve(&payload);
         }
         self.staged.shrink_to(STAGED_KEPT);
     }
 
     /// The disk has no room for so many blocks that the replica needs to keep up.
-    pub(super) fn lacks(&mut self, shared: &Shared, of: Shortage, blocks: u64) {
-        let since = shared.now;
+    pub(super) fn lacks(&mut self, context: &DiskContext, of: Shortage, blocks: u64) {
+        let since = context.now;
         let lack = self.lack.get_or_insert(Lack {
             of,
             blocks,
@@ -368,21 +368,21 @@ impl Group {
     }
 
     /// It has.
-    pub(super) fn lacks_nothing(&mut self, shared: &mut Shared) {
+    pub(super) fn lacks_nothing(&mut self, context: &mut DiskContext) {
         if self.lack.take().is_some() {
-            shared.starved.remove(&self.spec.group);
+            context.starved.remove(&self.spec.group);
         }
     }
 
     /// Says once what keeps the replica behind, if that lasts.
-    pub(super) fn tick_lack(&mut self, shared: &mut Shared) {
-        let (group, disk) = (self.spec.group, shared.config.disk);
+    pub(super) fn tick_lack(&mut self, context: &mut DiskContext) {
+        let (group, disk) = (self.spec.group, context.config.disk);
         if let Some(lack) = &mut self.lack
             && !lack.is_told
-            && shared.now.since(lack.since) >= TOLD_AFTER
+            && context.now.since(lack.since) >= TOLD_AFTER
         {
             lack.is_told = true;
-            shared.starved.insert(group);
+            context.starved.insert(group);
             let missing = ByteSize(lack.blocks * BLOCK_BYTES);
             tracing::warn!(
                 %group, %disk, %missing,
@@ -401,7 +401,7 @@ impl Group {
 
     /// A follower has responded. Its catch-up ends well within what a promotion or a leadership transfer allows, because on a full
     /// link it would stay as far behind as it is then. One that falls far behind is catching up again.
-    pub(super) fn note_progress(&mut self, shared: &Shared, replica: ReplicaId, room: Room, matched: u64) {
+    pub(super) fn note_progress(&mut self, context: &DiskContext, replica: ReplicaId, room: Room, matched: u64) {
         let (store, committed): (&GroupLog, u64) = (self.node.store(), self.node.raft.raft_log.committed);
         let is_learner: bool = self
             .membership
@@ -414,23 +414,33 @@ impl Group {
                 && (!is_learner || matched + MESSAGES_IN_FLIGHT_MAX as u64 * percent / 100 >= committed)
         };
         let lag: Option<Duration> = self
-            .rooms
-            .heard(replica, room, (matched, committed), shared.now, || is_within(50));
+            .follower_space
+            .heard(replica, room, (matched, committed), context.now, || is_within(50));
         let is_far: bool = lag
-            .is_some_and(|lag| lag >= TOLD_AFTER || lacked_bytes() > shared.window_bytes_max() as u64)
+            .is_some_and(|lag| lag >= TOLD_AFTER || lacked_bytes() > context.window_bytes_max() as u64)
             || (is_learner && !is_within(75));
-        if is_far && let Some(heard) = self.rooms.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
-            (heard.is_catching_up, heard.is_only_slow, self.rooms.may_catch_up) = (true, true, true);
+        if is_far
+            && let Some(heard) = self
+                .follower_space
+                .heard
+                .get_mut(&replica)
+                .filter(|heard| !heard.is_catching_up)
+        {
+            (
+                heard.is_catching_up,
+                heard.is_only_slow,
+                self.follower_space.may_catch_up,
+            ) = (true, true, true);
         }
     }
 
     /// The voters that are not up to date, as the leader sees it. Health, drains and upgrades all go by this.
     pub(super) fn staying_behind(&self, now: Timestamp) -> Vec<ReplicaId> {
         let is_late = |replica: &ReplicaId| {
-            let since = self.rooms.behind_since(*replica, now);
+            let since = self.follower_space.behind_since(*replica, now);
             since.is_some_and(|since| now.since(since) >= TOLD_AFTER)
                 || self
-                    .rooms
+                    .follower_space
                     .catching_up(self.node.raft.raft_log.committed)
                     .any(|other| other == *replica)
         };
@@ -440,34 +450,34 @@ impl Group {
     }
 
     /// Whether the disks of all members that count have room in this sense.
-    pub(super) fn all_have(&self, shared: &Shared, has_room: impl Fn(Room) -> bool) -> bool {
-        let away_after = shared.config.timing.election_timeout();
+    pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
+        let away_after = context.config.timing.election_timeout();
         self.membership.voters.iter().all(|member| {
             if member.replica == self.replica {
-                has_room(self.space_credit(shared))
+                has_room(self.space_credit(context))
             } else {
-                let room = self.rooms.of(member.replica, shared.now, away_after);
+                let room = self.follower_space.of(member.replica, context.now, away_after);
                 room.is_none_or(&has_room)
             }
         })
     }
 
     /// Whether this replica's disk has, and enough of the others' for a quorum.
-    pub(super) fn quorum_has(&self, shared: &Shared, has_room: impl Fn(Room) -> bool) -> bool {
-        let away_after: Duration = shared.config.timing.election_timeout();
+    pub(super) fn quorum_has(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
+        let away_after: Duration = context.config.timing.election_timeout();
         let rooms = self
             .other_voters()
-            .filter_map(|voter| self.rooms.of(voter, shared.now, away_after));
-        has_room(self.space_credit(shared))
+            .filter_map(|voter| self.follower_space.of(voter, context.now, away_after));
+        has_room(self.space_credit(context))
             && rooms.filter(|room| has_room(*room)).count() >= self.membership.voters.len() / 2
     }
 
     /// What the group's leader may count on of this disk. The meta group does not share.
-    pub(super) fn space_credit(&self, shared: &Shared) -> Room {
+    pub(super) fn space_credit(&self, context: &DiskContext) -> Room {
         let mut credit: Room = if self.is_external() {
-            shared.room(true)
+            context.room(true)
         } else {
-            shared.credit(self.spec.group)
+            context.credit(self.spec.group)
         };
         if self.lack.as_ref().is_some_and(|lack| lack.of == Shortage::Capacity) && !self.is_leader() {
             credit = NO_CAPACITY;
@@ -479,28 +489,28 @@ impl Group {
     /// are evicted that have to be looked at for that.
     pub(super) fn refuse_for_room(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         lba: Lba,
         blocks: u64,
     ) -> Result<Option<GatewayResult>, Missing> {
-        let is_short: bool = !self.all_have(shared, |room| room.room_blocks.min(room.free_blocks) >= blocks);
-        if !is_short || self.all_have(shared, |room| room.room_blocks >= blocks) {
+        let is_short: bool = !self.all_have(context, |room| room.room_blocks.min(room.free_blocks) >= blocks);
+        if !is_short || self.all_have(context, |room| room.room_blocks >= blocks) {
             taken(&mut self.admission.full, blocks);
         } else if self.map.look(|map| map.replaceable_blocks(lba, blocks))? < blocks {
-            return Ok(Some(self.refuse_growth(shared, blocks)));
+            return Ok(Some(self.refuse_growth(context, blocks)));
         }
         if is_short || self.admission.waiting.is_any() {
-            return Ok(self.refuse_for_segments(shared, blocks));
+            return Ok(self.refuse_for_segments(context, blocks));
         }
         taken(&mut self.admission.crowded, blocks);
         Ok(None)
     }
 
     /// The answer to a request that would grow the volume beyond a disk's capacity.
-    pub(super) fn refuse_growth(&mut self, shared: &Shared, blocks: u64) -> GatewayResult {
+    pub(super) fn refuse_growth(&mut self, context: &DiskContext, blocks: u64) -> GatewayResult {
         // What followers have said may be older than what has made room.
-        let timing = &shared.config.timing;
-        let wait: Duration = shared
+        let timing = &context.config.timing;
+        let wait: Duration = context
             .config
             .limits
             .full_wait
@@ -508,39 +518,39 @@ impl Group {
         refusal(has_waited(
             &mut self.admission.full,
             blocks,
-            shared.live_blocks(),
-            shared.now,
+            context.live_blocks(),
+            context.now,
             wait,
         ))
     }
 
     /// The answer to a request that has to wait for garbage collection, if it has to.
-    pub(super) fn refuse_for_segments(&mut self, shared: &mut Shared, blocks: u64) -> Option<GatewayResult> {
-        if self.claim_free(shared, blocks) {
+    pub(super) fn refuse_for_segments(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
+        if self.claim_free(context, blocks) {
             taken(&mut self.admission.crowded, blocks);
             return None;
         }
-        let live: u64 = shared.live_blocks();
+        let live: u64 = context.live_blocks();
         Some(refusal(has_waited(
             &mut self.admission.crowded,
             blocks,
             live,
-            shared.now,
-            COLLECTION_PATIENCE,
+            context.now,
+            COLLECTION_TIMEOUT,
         )))
     }
 
     /// Leaves away what the disk has no room for of the entries that a leader sends, and everything behind it. What the leader
     /// says of entries before them still counts: it is how a replica with a full disk learns that these are committed.
-    pub(super) fn cut_to_what_fits(&mut self, shared: &mut Shared, wire: &mut RaftMessage) {
+    pub(super) fn cut_to_what_fits(&mut self, context: &mut DiskContext, wire: &mut RaftMessage) {
         if wire.entries.is_empty() {
             return;
         }
-        let mut room: Room = shared.room(self.is_external());
+        let mut room: Room = context.room(self.is_external());
         if self.may_overdraw {
-            room.room_blocks = shared
+            room.room_blocks = context
                 .room_to_catch_up(self.spec.group, true)
-                .saturating_sub(shared.log.waiting_blocks());
+                .saturating_sub(context.log.waiting_blocks());
         }
         for (place, entry) in wire.entries.iter().enumerate() {
             if self.node.raft.raft_log.match_term(entry.index.get(), entry.term.get()) {
@@ -548,7 +558,7 @@ impl Group {
             }
             let blocks: u64 = (entry.payload.len() as u64).div_ceil(BLOCK_BYTES);
             let growth: u64 = if entry.index <= wire.commit {
-                self.growth(shared, entry, room.room_blocks)
+                self.growth(context, entry, room.room_blocks)
             } else {
                 0
             };
@@ -561,14 +571,14 @@ impl Group {
                 room.free_blocks -= blocks;
                 continue;
             };
-            self.lacks(shared, of, lacking);
+            self.lacks(context, of, lacking);
             return wire.entries.truncate(place);
         }
-        self.lacks_nothing(shared);
+        self.lacks_nothing(context);
     }
 
     /// The capacity that an entry takes, in blocks. The map is consulted only if the worst case exceeds `room_blocks`.
-    fn growth(&self, shared: &mut Shared, entry: &PeerEntry, room_blocks: u64) -> u64 {
+    fn growth(&self, context: &mut DiskContext, entry: &PeerEntry, room_blocks: u64) -> u64 {
         let blocks: u64 = entry.payload.len() as u64 / BLOCK_BYTES;
         if (1..=room_blocks).contains(&blocks) {
             return blocks;
@@ -579,16 +589,16 @@ impl Group {
         let taken: u64 = if self.is_external() {
             0
         } else {
-            blocks + shared.charge_for(self.index_growth(&header))
+            blocks + context.charge_for(self.index_growth(&header))
         };
         if taken <= room_blocks {
             return taken;
         }
-        taken.saturating_sub(self.freed_by(shared, &header).unwrap_or(0))
+        taken.saturating_sub(self.freed_by(context, &header).unwrap_or(0))
     }
 
     /// Blocks that an entry frees at least. `None` while the leaves that tell are being read.
-    pub(super) fn freed_by(&self, shared: &mut Shared, header: &EntryHeader) -> Option<u64> {
+    pub(super) fn freed_by(&self, context: &mut DiskContext, header: &EntryHeader) -> Option<u64> {
         let (lba, blocks): (Lba, u64) = match header {
             EntryHeader::Write { lba, block_crcs, .. } => (*lba, block_crcs.len() as u64),
             EntryHeader::Zero { lba, blocks, .. } => (*lba, ZEROS_LOOKED_AT.min(*blocks)),
@@ -596,7 +606,7 @@ impl Group {
         };
         let looked: Result<u64, Missing> = self.map.look(|map| map.replaceable_blocks(lba, blocks));
         looked
-            .map_err(|missing| shared.load(self.spec.group, &self.map, missing))
+            .map_err(|missing| context.load(self.spec.group, &self.map, missing))
             .ok()
     }
 }
@@ -625,13 +635,13 @@ mod tests {
     #[test]
     fn what_was_sent_and_not_confirmed_is_taken_off() {
         let follower = ReplicaId(2);
-        let mut rooms = Rooms::default();
+        let mut space = FollowerSpace::default();
         for (index, blocks) in [(10, 30), (11, 20), (13, 5)] {
-            rooms.proposed(index, blocks);
+            space.proposed(index, blocks);
         }
         let mut free = |matched: u64| {
-            rooms.heard(follower, FREE, (matched, 9), at(0), || true);
-            let room = rooms.of(follower, at(1), KEEPS_UP_WITHIN).unwrap();
+            space.heard(follower, FREE, (matched, 9), at(0), || true);
+            let room = space.of(follower, at(1), KEEPS_UP_WITHIN).unwrap();
             (room.free_blocks, room.room_blocks)
         };
         assert_eq!(free(9), (45, 945));

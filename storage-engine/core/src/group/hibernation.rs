@@ -14,7 +14,7 @@ use cairn_format::peer::{GatewayOp, RaftKind, RaftMessage};
 
 use super::points::headroom_blocks;
 use super::{Group, PROBE};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::beats::{Beat, Notice};
 use crate::event::Member;
 use crate::mutation::mutated;
@@ -50,14 +50,14 @@ pub(super) struct Hibernation {
 }
 
 impl Partner {
-    fn is_current(&self, shared: &Shared) -> bool {
-        shared.beats.epoch(self.disk) == self.epoch || mutated!(shared.seeded, BeatOfOtherSession)
+    fn is_current(&self, context: &DiskContext) -> bool {
+        context.beats.epoch(self.disk) == self.epoch || mutated!(context.seeded, BeatOfOtherSession)
     }
 
-    fn beat(&self, shared: &Shared) -> Option<Beat> {
-        shared
+    fn beat(&self, context: &DiskContext) -> Option<Beat> {
+        context
             .timely_beat(self.disk)
-            .filter(|_| self.is_included && self.is_current(shared))
+            .filter(|_| self.is_included && self.is_current(context))
     }
 }
 
@@ -70,24 +70,24 @@ impl Group {
         !self.holder.is_nil()
     }
 
-    fn stay_awake(&mut self, shared: &Shared, ticks: u32) {
+    fn stay_awake(&mut self, context: &DiskContext, ticks: u32) {
         self.hibernation.awake_ticks = self
             .hibernation
             .awake_ticks
-            .max(ticks.min(shared.config.timing.idle_ticks));
+            .max(ticks.min(context.config.timing.idle_ticks));
     }
 
     /// Whether a hibernating leader's follower is live.
-    pub(super) fn beats_for(&self, shared: &Shared, replica: ReplicaId) -> bool {
+    pub(super) fn beats_for(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         let beat: Option<Beat> = self
             .hibernation
             .partners
             .iter()
             .find(|own| own.replica == replica)
-            .and_then(|own| own.beat(shared));
+            .and_then(|own| own.beat(context));
         replica == self.replica
             || beat.is_some_and(|beat| !beat.fitness.is_stalled)
-            || mutated!(shared.seeded, HibernatingLooksLive)
+            || mutated!(context.seeded, HibernatingLooksLive)
     }
 
     pub(super) fn answered_before_waking(&self, replica: ReplicaId) -> Option<Timestamp> {
@@ -124,19 +124,19 @@ impl Group {
     }
 
     /// Whether a leader can do without ticks, given the timely beats of its followers' disks.
-    fn may_lead_idly(&self, shared: &Shared, beats: &[Beat]) -> bool {
+    fn may_lead_idly(&self, context: &DiskContext, beats: &[Beat]) -> bool {
         let mut rooms = beats
             .iter()
             .map(|beat| beat.room)
-            .chain([shared.credit(self.spec.group)]);
+            .chain([context.credit(self.spec.group)]);
         beats.len() >= self.membership.voters.len() / 2
-            && (self.membership.voters.len() == 1 || !shared.sheds_leadership())
-            && (self.map.points().next().is_none() || rooms.all(|room| room.room_blocks >= headroom_blocks(shared)))
+            && (self.membership.voters.len() == 1 || !context.sheds_leadership())
+            && (self.map.points().next().is_none() || rooms.all(|room| room.room_blocks >= headroom_blocks(context)))
     }
 
     /// Called before each tick, which a leader that hibernates now does not get. `local_request` reveals reads that bypass the group.
     #[inline]
-    pub(crate) fn hibernate_if_idle(&mut self, shared: &mut Shared, local_request: impl FnOnce() -> Option<u64>) {
+    pub(crate) fn hibernate_if_idle(&mut self, context: &mut DiskContext, local_request: impl FnOnce() -> Option<u64>) {
         if self
             .hibernation
             .awake_ticks
@@ -145,17 +145,17 @@ impl Group {
             && self.is_leader()
             && local_request().is_some_and(|last| std::mem::replace(&mut self.hibernation.local_request, last) != last)
         {
-            self.stay_awake(shared, u32::MAX);
+            self.stay_awake(context, u32::MAX);
         }
         self.hibernation.awake_ticks = self.hibernation.awake_ticks.saturating_sub(1);
         if self.hibernation.awake_ticks == 0 && self.has_nothing_to_lead() && self.is_settled() {
-            self.hibernate_with_followers(shared);
+            self.hibernate_with_followers(context);
         }
     }
 
     /// Hibernates if the beats of the followers' disks allow it, and asks for beats otherwise.
     #[cold]
-    fn hibernate_with_followers(&mut self, shared: &mut Shared) {
+    fn hibernate_with_followers(&mut self, context: &mut DiskContext) {
         let others: Vec<Member> = self
             .membership
             .voters
@@ -163,40 +163,40 @@ impl Group {
             .filter(|voter| voter.replica != self.replica)
             .copied()
             .collect();
-        others.iter().for_each(|voter| shared.want_beats(voter.disk));
+        others.iter().for_each(|voter| context.want_beats(voter.disk));
         let beat = |voter: &Member| {
-            shared
+            context
                 .timely_beat(voter.disk)
                 .filter(|_| self.lease.last_answer(self.term(), voter.replica) >= Some(self.hibernation.woke_at))
-                .filter(|_| self.matched(voter.replica) == self.applied && self.is_live(shared, voter.replica))
+                .filter(|_| self.matched(voter.replica) == self.applied && self.is_live(context, voter.replica))
         };
         let beats: Option<Vec<Beat>> = others
             .iter()
-            .filter(|voter| shared.links.is_up(voter.disk))
+            .filter(|voter| context.links.is_up(voter.disk))
             .map(beat)
             .collect();
-        if beats.is_some_and(|beats| self.may_lead_idly(shared, &beats)) {
-            self.hibernate(shared, &others);
-            self.tell_partners(shared, Some(LogIndex(self.applied)));
+        if beats.is_some_and(|beats| self.may_lead_idly(context, &beats)) {
+            self.hibernate(context, &others);
+            self.tell_partners(context, Some(LogIndex(self.applied)));
         }
     }
 
-    fn hibernate(&mut self, shared: &mut Shared, partners: &[Member]) {
+    fn hibernate(&mut self, context: &mut DiskContext, partners: &[Member]) {
         let partner = |&Member { replica, disk, .. }: &Member| Partner {
             replica,
             disk,
-            epoch: shared.rely_on(disk, self.spec.group),
-            is_included: shared.links.is_up(disk),
+            epoch: context.rely_on(disk, self.spec.group),
+            is_included: context.links.is_up(disk),
         };
         self.hibernation.partners = partners.iter().map(partner).collect();
-        self.hibernation.since = Some(shared.beats.ticks);
+        self.hibernation.since = Some(context.beats.ticks);
         self.fresh = false;
-        shared.beats.stop_ticks(self.spec.group);
+        context.beats.stop_ticks(self.spec.group);
     }
 
-    fn tell_partners(&self, shared: &mut Shared, last: Option<LogIndex>) {
+    fn tell_partners(&self, context: &mut DiskContext, last: Option<LogIndex>) {
         for partner in &self.hibernation.partners {
-            shared.send_notice(
+            context.send_notice(
                 partner.disk,
                 Notice {
                     group: self.spec.group,
@@ -210,7 +210,7 @@ impl Group {
     }
 
     /// Takes another replica's notice, and returns whether this one hibernates with it.
-    pub(crate) fn take_notice(&mut self, shared: &mut Shared, disk: DiskId, notice: Notice) -> bool {
+    pub(crate) fn take_notice(&mut self, context: &mut DiskContext, disk: DiskId, notice: Notice) -> bool {
         let Some(sender) = self
             .member(notice.from)
             .copied()
@@ -218,92 +218,92 @@ impl Group {
         else {
             return false;
         };
-        self.wake(shared);
+        self.wake(context);
         let follows: bool =
-            self.leader() == Some(notice.from) && self.term() == notice.term.get() && shared.hears_beats(disk);
+            self.leader() == Some(notice.from) && self.term() == notice.term.get() && context.hears_beats(disk);
         if follows
             && notice.last == Some(LogIndex(self.applied))
             && self.hibernation.awake_ticks == 0
             && self.is_settled()
         {
-            self.hibernate(shared, &[sender]);
+            self.hibernate(context, &[sender]);
         }
         self.is_hibernating()
     }
 
     /// Whether it hibernates, although what it relies on no longer holds.
-    pub(crate) fn must_wake(&self, shared: &Shared) -> bool {
+    pub(crate) fn must_wake(&self, context: &DiskContext) -> bool {
         let partners: &[Partner] = &self.hibernation.partners;
         let may_stay = || match self.is_leader() {
             true => self.may_lead_idly(
-                shared,
-                &Vec::from_iter(partners.iter().filter_map(|own| own.beat(shared))),
+                context,
+                &Vec::from_iter(partners.iter().filter_map(|own| own.beat(context))),
             ),
-            false => partners.iter().all(|leader| shared.hears_beats(leader.disk)),
+            false => partners.iter().all(|leader| context.hears_beats(leader.disk)),
         };
-        self.is_hibernating() && !(partners.iter().all(|own| own.is_current(shared)) && may_stay())
+        self.is_hibernating() && !(partners.iter().all(|own| own.is_current(context)) && may_stay())
     }
 
     /// Answers to the last heartbeats may arrive after the leader has begun to hibernate.
-    pub(super) fn wake_for_message(&mut self, shared: &mut Shared, wire: &RaftMessage) {
+    pub(super) fn wake_for_message(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         if matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
-            self.stay_awake(shared, shared.config.timing.election_ticks * VOTE_TIMEOUTS);
+            self.stay_awake(context, context.config.timing.election_ticks * VOTE_TIMEOUTS);
         }
         if self.is_hibernating() && (wire.kind != RaftKind::HeartbeatResponse || wire.term.get() != self.term()) {
-            self.wake(shared);
+            self.wake(context);
         }
     }
 
     /// The keep-alives and probes of an attached volume wake nobody.
-    pub(super) fn wake_for_request(&mut self, shared: &mut Shared, op: &GatewayOp) {
+    pub(super) fn wake_for_request(&mut self, context: &mut DiskContext, op: &GatewayOp) {
         if self.is_leader()
             && !matches!(
                 op,
                 GatewayOp::KeepAlive { .. } | GatewayOp::TransferLeader { to: PROBE }
             )
         {
-            self.hibernation.awake_ticks = shared.config.timing.idle_ticks;
-            self.wake(shared);
-        } else if self.must_wake(shared) {
-            self.wake(shared);
+            self.hibernation.awake_ticks = context.config.timing.idle_ticks;
+            self.wake(context);
+        } else if self.must_wake(context) {
+            self.wake(context);
         }
     }
 
     /// Ends hibernation, if any. The group has to be driven afterwards.
     #[inline]
-    pub(crate) fn wake(&mut self, shared: &mut Shared) {
+    pub(crate) fn wake(&mut self, context: &mut DiskContext) {
         if let Some(since) = self.hibernation.since {
-            self.resume(shared, since);
+            self.resume(context, since);
         }
     }
 
     #[cold]
-    fn resume(&mut self, shared: &mut Shared, since: u64) {
-        if !mutated!(shared.seeded, WakesUnannounced) {
-            self.tell_partners(shared, None);
+    fn resume(&mut self, context: &mut DiskContext, since: u64) {
+        if !mutated!(context.seeded, WakesUnannounced) {
+            self.tell_partners(context, None);
         }
         self.hibernation.since = None;
-        self.hibernation.woke_at = shared.now;
+        self.hibernation.woke_at = context.now;
         self.reach.forget_lateness();
         self.hibernation.answered.clear();
-        shared.beats.awake.insert(self.spec.group);
-        let timeout: u32 = shared.config.timing.election_ticks;
+        context.beats.awake.insert(self.spec.group);
+        let timeout: u32 = context.config.timing.election_ticks;
         for partner in std::mem::take(&mut self.hibernation.partners) {
             if self.is_leader() {
-                self.adopt_beat(partner.replica, partner.beat(shared));
+                self.adopt_beat(partner.replica, partner.beat(context));
             } else {
                 // No further than the shortest timeout, so that followers that wake together do not campaign together.
-                let missed: u64 = shared
+                let missed: u64 = context
                     .beats
                     .silence(partner.disk, partner.epoch)
-                    .min(shared.beats.ticks - since)
+                    .min(context.beats.ticks - since)
                     .min(timeout.into());
                 self.node.raft.election_elapsed = usize::try_from(missed).unwrap_or(0);
             }
-            shared.beats.leave(partner.disk, self.spec.group);
+            context.beats.leave(partner.disk, self.spec.group);
         }
         if self.is_leader() {
-            self.stay_awake(shared, timeout);
+            self.stay_awake(context, timeout);
             // The followers get a whole timeout to answer.
             self.node.raft.election_elapsed = 0;
             self.node.ping();
@@ -318,7 +318,7 @@ impl Group {
         if let Some(beat) = beat {
             self.hibernation.answered.push((replica, beat.answers));
             self.succession.note(replica, beat.fitness);
-            self.rooms
+            self.follower_space
                 .heard(replica, beat.room, (self.applied, self.applied), beat.answers, || true);
         }
     }

@@ -9,7 +9,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::{ApplyOutcome, Group};
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply, HistoryStep};
 use crate::map::BlockMap;
 
@@ -60,28 +60,28 @@ fn spend(map: &mut BlockMap, snapshot: SnapshotId) -> Option<LogIndex> {
 
 impl Group {
     /// Serves a request of the control plane.
-    pub(crate) fn history(&mut self, shared: &mut Shared, id: CommandId, step: HistoryStep) {
+    pub(crate) fn history(&mut self, context: &mut DiskContext, id: CommandId, step: HistoryStep) {
         let origin: Origin = Origin::Command(id);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         if !self.leads_with_all_applied() || self.is_external() {
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         let header: EntryHeader = match step {
-            HistoryStep::TakePoint { point, rollout } => return self.take_point(shared, id, point, rollout),
+            HistoryStep::TakePoint { point, rollout } => return self.take_point(context, id, point, rollout),
             HistoryStep::DropPoints => {
-                self.drop_points(shared, self.map.points().collect());
-                return shared.end_command(id, Ok(CommandReply::Done));
+                self.drop_points(context, self.map.points().collect());
+                return context.end_command(id, Ok(CommandReply::Done));
             }
             HistoryStep::Keep { snapshot, point } => EntryHeader::Keep { snapshot, point },
             HistoryStep::Revert { snapshot, target } => EntryHeader::Revert { snapshot, target },
             HistoryStep::Cancel => match self.revert() {
                 None => {
-                    return shared.end_command(id, Err(CommandError::Refused("it is not being reverted".to_owned())));
+                    return context.end_command(id, Err(CommandError::Refused("it is not being reverted".to_owned())));
                 }
                 Some(cancelled) if self.map.snapshot_at(cancelled.begun).is_none() => {
-                    return shared.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
+                    return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
                 }
                 Some(revert) => EntryHeader::Attach {
                     epoch: self.epoch.next(),
@@ -93,6 +93,6 @@ impl Group {
                 },
             },
         };
-        self.propose(shared, origin, &header, Bytes::new());
+        self.propose(context, origin, &header, Bytes::new());
     }
 }

@@ -30,7 +30,7 @@ use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{BASE, Group, MESSAGES_IN_FLIGHT_MAX};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::fitness::Fitness;
 use crate::disk::latency::STALLED_AFTER;
 use crate::time::Timestamp;
@@ -84,12 +84,12 @@ impl Succession {
 
 impl Group {
     /// Hands leadership to `to`; true if the attempt was started.
-    pub(crate) fn transfer(&mut self, shared: &mut Shared, to: ReplicaId) -> bool {
+    pub(crate) fn transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         // A stalled leader applies nothing, and finishes nothing.
         let is_settled: bool = self.leads_with_all_applied() && self.swap.is_none();
-        let may_leave: bool = is_settled || (self.is_leader() && shared.latency.is_stalled(shared.now));
+        let may_leave: bool = is_settled || (self.is_leader() && context.latency.is_stalled(context.now));
         let leads = may_leave && !self.is_transferring() && to != self.replica;
-        let reachable = self.membership.is_voter(to) && self.address(to).is_some_and(|disk| shared.links.is_up(disk));
+        let reachable = self.membership.is_voter(to) && self.address(to).is_some_and(|disk| context.links.is_up(disk));
         let active = self
             .node
             .raft
@@ -98,28 +98,28 @@ impl Group {
             .is_some_and(|progress| progress.recent_active);
         if !(leads && reachable && active && self.is_close(to))
             || self.succession.is_stalled(to)
-            || self.is_too_delayed_to_lead(shared, to)
+            || self.is_too_delayed_to_lead(context, to)
         {
             return false;
         }
-        self.lease.revoke(shared.seeded);
+        self.lease.revoke(context.seeded);
         self.node.transfer_leader(to.get());
         true
     }
 
     /// The best voter to lead next: one that keeps up, if possible one that does not avoid it, and of those the one whose log is furthest.
-    pub(crate) fn successor(&self, shared: &Shared) -> Option<ReplicaId> {
-        self.successor_among(shared, |_| true)
+    pub(crate) fn successor(&self, context: &DiskContext) -> Option<ReplicaId> {
+        self.successor_among(context, |_| true)
     }
 
-    fn successor_among(&self, shared: &Shared, is_fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
+    fn successor_among(&self, context: &DiskContext, is_fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
         self.other_voters()
-            .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| shared.links.is_up(disk)))
+            .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| context.links.is_up(disk)))
             .max_by_key(|voter| {
                 let avoids: bool = self.succession.fitness.get(voter).is_some_and(|fitness| fitness.avoids);
-                let keeps_up: bool = self.is_live(shared, *voter)
+                let keeps_up: bool = self.is_live(context, *voter)
                     && self.is_close(*voter)
-                    && !self.is_too_delayed_to_lead(shared, *voter);
+                    && !self.is_too_delayed_to_lead(context, *voter);
                 (keeps_up, !avoids, self.matched(*voter))
             })
     }
@@ -135,70 +135,70 @@ impl Group {
     }
 
     /// Whether a voter would keep leadership, as far as its heartbeats tell.
-    pub(super) fn would_lead(&self, shared: &Shared, voter: ReplicaId) -> bool {
-        let slow: Duration = (shared.latency.worst_service_time() * SERVICE_TIME_RATIO).max(SERVICE_TIME_MIN);
-        self.is_fit(shared, voter, |other| !other.avoids && other.service_time < slow)
+    pub(super) fn would_lead(&self, context: &DiskContext, voter: ReplicaId) -> bool {
+        let slow: Duration = (context.latency.worst_service_time() * SERVICE_TIME_RATIO).max(SERVICE_TIME_MIN);
+        self.is_fit(context, voter, |other| !other.avoids && other.service_time < slow)
     }
 
     /// Whether a voter is live, and its disk is as asked.
-    fn is_fit(&self, shared: &Shared, voter: ReplicaId, is_better: impl Fn(&Fitness) -> bool) -> bool {
-        self.is_live(shared, voter) && self.succession.fitness.get(&voter).is_some_and(is_better)
+    fn is_fit(&self, context: &DiskContext, voter: ReplicaId, is_better: impl Fn(&Fitness) -> bool) -> bool {
+        self.is_live(context, voter) && self.succession.fitness.get(&voter).is_some_and(is_better)
     }
 
     /// Hands over to the best voter whose disk is as asked, unless an attempt was made lately.
-    fn hand_over_to(&mut self, shared: &mut Shared, is_better: impl Fn(&Fitness) -> bool) -> bool {
-        let is_due: bool = shared.now >= self.succession.next_attempt;
-        let successor = self.successor_among(shared, |voter| is_due && self.is_fit(shared, voter, &is_better));
-        let is_begun: bool = successor.is_some_and(|successor| self.transfer(shared, successor));
+    fn hand_over_to(&mut self, context: &mut DiskContext, is_better: impl Fn(&Fitness) -> bool) -> bool {
+        let is_due: bool = context.now >= self.succession.next_attempt;
+        let successor = self.successor_among(context, |voter| is_due && self.is_fit(context, voter, &is_better));
+        let is_begun: bool = successor.is_some_and(|successor| self.transfer(context, successor));
         if is_begun {
-            let pause: Duration = shared.config.timing.election_timeout() * ATTEMPT_PAUSE;
-            self.succession.next_attempt = shared.now.after(pause);
+            let pause: Duration = context.config.timing.election_timeout() * ATTEMPT_PAUSE;
+            self.succession.next_attempt = context.now.after(pause);
         }
         is_begun
     }
 
     /// Hands over to any voter that would take over.
-    pub(super) fn hand_over_to_any(&mut self, shared: &mut Shared) {
-        self.hand_over_to(shared, |other| !other.avoids);
+    pub(super) fn hand_over_to_any(&mut self, context: &mut DiskContext) {
+        self.hand_over_to(context, |other| !other.avoids);
     }
 
     /// Time passes: a leader hands over if another disk should lead.
-    pub(super) fn tick_succession(&mut self, shared: &mut Shared) {
+    pub(super) fn tick_succession(&mut self, context: &mut DiskContext) {
         if !self.is_leader() || self.membership.voters.len() == 1 {
             return;
         }
-        let service_time: Duration = shared.latency.steady_service_time();
+        let service_time: Duration = context.latency.steady_service_time();
         let is_faster = |other: &Fitness| {
             let is_measured: bool = !other.service_time.is_zero();
             !other.avoids && is_measured && other.service_time <= service_time / SERVICE_TIME_RATIO
         };
-        if shared.latency.is_stalled(shared.now) {
-            self.leave_stalled_disk(shared);
-        } else if self.reach.is_pinned(shared.now) {
+        if context.latency.is_stalled(context.now) {
+            self.leave_stalled_disk(context);
+        } else if self.reach.is_pinned(context.now) {
             // Somebody who does not reach the other replicas would not be served at all.
-        } else if shared.avoids_leading {
-            self.hand_over_to_any(shared);
-        } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(shared, is_faster) {
+        } else if context.avoids_leading {
+            self.hand_over_to_any(context);
+        } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(context, is_faster) {
             tracing::warn!(group = %self.spec.group, ?service_time, "the disk is slow: transferring leadership");
-            shared.latency.note_slow(shared.now);
+            context.latency.note_slow(context.now);
         }
     }
 
-    fn leave_stalled_disk(&mut self, shared: &mut Shared) {
-        let wait: Duration = shared.latency.wait(shared.now);
+    fn leave_stalled_disk(&mut self, context: &mut DiskContext) {
+        let wait: Duration = context.latency.wait(context.now);
         // Of a successor's past, no more than a stall counts: it may be a pause of its process.
         let is_better = |other: &Fitness| wait >= other.recent_wait.min(STALLED_AFTER) * WAIT_RATIO;
-        if self.hand_over_to(shared, is_better) {
+        if self.hand_over_to(context, is_better) {
             tracing::warn!(group = %self.spec.group, ?wait, "the disk is stalled: transferring leadership");
             return;
         }
         let fit = self
             .other_voters()
-            .filter(|voter| self.is_fit(shared, *voter, is_better));
+            .filter(|voter| self.is_fit(context, *voter, is_better));
         let is_replaceable: bool = fit.count() > self.membership.voters.len() / 2;
         let has_tried: bool =
-            wait >= STALLED_AFTER + shared.config.timing.election_timeout() && !self.is_transferring();
-        if (is_replaceable && has_tried) || shared.latency.are_writes_hung(shared.now) {
+            wait >= STALLED_AFTER + context.config.timing.election_timeout() && !self.is_transferring();
+        if (is_replaceable && has_tried) || context.latency.are_writes_hung(context.now) {
             tracing::warn!(group = %self.spec.group, ?wait, "the disk is stalled: stepping down");
             self.step_down();
         }
@@ -212,15 +212,15 @@ impl Group {
 
     /// Lets the election time-out pass without a campaign, if it ends with this tick and the disk is stalled or the replica abstains.
     /// It forgets its leader at the tick at which a campaign would have, so leases hold.
-    pub(super) fn skip_campaign(&mut self, shared: &Shared) -> bool {
+    pub(super) fn skip_campaign(&mut self, context: &DiskContext) -> bool {
         let raft = &self.node.raft;
         if self.is_leader() || raft.election_elapsed + 1 < raft.randomized_election_timeout() {
             return false;
         }
         let is_early: bool = self.succession.campaigns_skipped < CAMPAIGNS_SKIPPED;
-        let skips: bool = shared.latency.are_writes_hung(shared.now)
-            || (shared.latency.is_stalled(shared.now) && is_early)
-            || self.reach.abstains(shared.now);
+        let skips: bool = context.latency.are_writes_hung(context.now)
+            || (context.latency.is_stalled(context.now) && is_early)
+            || self.reach.abstains(context.now);
         self.succession.campaigns_skipped = if skips && is_early {
             self.succession.campaigns_skipped + 1
         } else {

@@ -12,7 +12,7 @@ use cairn_format::peer::PeerEntry;
 use cairn_format::portion::{Portion, RowContent};
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::event::Supplied;
@@ -29,8 +29,8 @@ pub(super) struct Carrying {
 }
 
 /// Lists the placeholders in a part of a state that was received.
-pub(super) fn note_received(shared: &mut Shared, group: GroupId, portion: &Portion, data: &Bytes) {
-    if !may_have_placeholder(data) || mutated!(shared.seeded, PlaceholderNotListed) {
+pub(super) fn note_received(context: &mut DiskContext, group: GroupId, portion: &Portion, data: &Bytes) {
+    if !may_have_placeholder(data) || mutated!(context.seeded, PlaceholderNotListed) {
         return;
     }
     let mut rest: &[u8] = data;
@@ -38,7 +38,7 @@ pub(super) fn note_received(shared: &mut Shared, group: GroupId, portion: &Porti
         if let RowContent::Data(crcs) = &row.content {
             for offset in placeholders(rest, crcs.iter().copied()) {
                 let lba: u64 = row.lba.0 + offset;
-                shared.repairs.lost.insert(group, lba, row.birth.get(), LogIndex(0));
+                context.repairs.lost.insert(group, lba, row.birth.get(), LogIndex(0));
             }
             rest = &rest[crcs.len() * BLOCK_SIZE as usize..];
         }
@@ -48,7 +48,13 @@ pub(super) fn note_received(shared: &mut Shared, group: GroupId, portion: &Porti
 impl Group {
     /// Lists the placeholders in the payload of an entry.
     #[cold]
-    pub(super) fn note_placeholders(&mut self, shared: &mut Shared, index: LogIndex, header: &Bytes, payload: &Bytes) {
+    pub(super) fn note_placeholders(
+        &mut self,
+        context: &mut DiskContext,
+        index: LogIndex,
+        header: &Bytes,
+        payload: &Bytes,
+    ) {
         let (first, birth, crcs): (u64, u64, Vec<u32>) = match EntryHeader::decode(header) {
             Ok(EntryHeader::Write { lba, block_crcs, .. }) => (lba.0, index.get(), block_crcs),
             Ok(EntryHeader::Fill { lba, skip, block_crcs }) => (lba.0 + skip, 0, block_crcs),
@@ -56,8 +62,8 @@ impl Group {
         };
         for offset in placeholders(payload, crcs.into_iter()) {
             self.carrying.has_placeholders = true;
-            if !mutated!(shared.seeded, PlaceholderNotListed) {
-                shared
+            if !mutated!(context.seeded, PlaceholderNotListed) {
+                context
                     .repairs
                     .lost
                     .insert(self.spec.group, first + offset, birth, index);
@@ -66,28 +72,28 @@ impl Group {
     }
 
     /// Whether a member may be sent placeholders. The meta group has none: a command is whole or useless.
-    pub(super) fn takes_placeholders(&self, shared: &mut Shared, to: ReplicaId) -> bool {
+    pub(super) fn takes_placeholders(&self, context: &mut DiskContext, to: ReplicaId) -> bool {
         !self.is_external()
-            && !mutated!(shared.seeded, LossStopsCopies)
-            && self.address(to).is_some_and(|disk| shared.takes_placeholders(disk))
+            && !mutated!(context.seeded, LossStopsCopies)
+            && self.address(to).is_some_and(|disk| context.takes_placeholders(disk))
     }
 
     /// Whether an entry with placeholders may be proposed: no member that is connected would have to stop at it.
-    pub(super) fn all_take_placeholders(&self, shared: &mut Shared) -> bool {
+    pub(super) fn all_take_placeholders(&self, context: &mut DiskContext) -> bool {
         let mut all_do: bool = true;
         for member in self.membership.all().filter(|member| member.replica != self.replica) {
-            all_do &= !shared.links.is_up(member.disk) || self.takes_placeholders(shared, member.replica);
+            all_do &= !context.links.is_up(member.disk) || self.takes_placeholders(context, member.replica);
         }
         all_do
     }
 
     /// Whether these entries, with the payload that is in memory, may go to a member.
     #[inline]
-    pub(super) fn may_send(&self, shared: &mut Shared, to: ReplicaId, entries: &[PeerEntry]) -> bool {
+    pub(super) fn may_send(&self, context: &mut DiskContext, to: ReplicaId, entries: &[PeerEntry]) -> bool {
         let has_any = |entry: &PeerEntry| {
             BlockCrcs::of_header(&entry.header).is_ok_and(|crcs| placeholders(&entry.payload, crcs.iter()).count() > 0)
         };
-        !self.carrying.has_placeholders || !entries.iter().any(has_any) || self.takes_placeholders(shared, to)
+        !self.carrying.has_placeholders || !entries.iter().any(has_any) || self.takes_placeholders(context, to)
     }
 
     /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.
@@ -99,8 +105,8 @@ impl Group {
     }
 
     /// Whether a disk could supply blocks of this volume.
-    pub(crate) fn may_be_supplied_by(&self, shared: &Shared, disk: DiskId) -> bool {
-        self.replica_on(disk).is_some() || shared.repairs.donors(self.spec.group).contains(&disk)
+    pub(crate) fn may_be_supplied_by(&self, context: &DiskContext, disk: DiskId) -> bool {
+        self.replica_on(disk).is_some() || context.repairs.donors(self.spec.group).contains(&disk)
     }
 
     /// Whether the entry may still be applied here.
@@ -119,21 +125,21 @@ impl Group {
 
     /// Reads other versions that have the bytes of these listed blocks, which are this volume's or a clone's. A revert or a flattening
     /// that met a read error has left the snapshot's block intact.
-    pub(crate) fn read_twins(&self, shared: &mut Shared, lost: &Loss) {
+    pub(crate) fn read_twins(&self, context: &mut DiskContext, lost: &Loss) {
         for (offset, wanted) in (0..).zip(&lost.crcs) {
             let (lba, own): (u64, u64) = (lost.at + offset, lost.block + offset);
             let twin = |slot: Slot| match slot {
                 Slot::Data { block, crc } if crc == *wanted && block.0 != own => Some(block.0),
                 _ => None,
             };
-            let is_intact = |block: &u64| !shared.repairs.is_corrupt(*block);
+            let is_intact = |block: &u64| !context.repairs.is_corrupt(*block);
             if let Ok(Some(block)) = self
                 .map
                 .look(|map| map.slots_at(Lba(lba)).filter_map(twin).find(is_intact))
             {
                 let (crcs, data): (Vec<u32>, Option<Bytes>) = (vec![*wanted], None);
                 self.find_lost(
-                    shared,
+                    context,
                     &Loss {
                         group: self.spec.group,
                         at: lba,
@@ -149,25 +155,25 @@ impl Group {
     }
 
     /// If a leaf was evicted meanwhile, the next round tries again.
-    pub(super) fn twin_read(&self, shared: &mut Shared, lba: u64, outcome: &RepairOutcome) {
+    pub(super) fn twin_read(&self, context: &mut DiskContext, lba: u64, outcome: &RepairOutcome) {
         if let RepairOutcome::Found(blocks) = outcome {
             let piece = |data: &Bytes| Supplied {
                 blocks: lba..lba + 1,
                 data: data.clone(),
             };
-            _ = self.supply_lost(shared, &Vec::from_iter(blocks.iter().map(piece)));
+            _ = self.supply_lost(context, &Vec::from_iter(blocks.iter().map(piece)));
         }
     }
 
     /// Repairs the listed blocks whose checksums these bytes match, and returns their number.
-    pub(crate) fn supply_lost(&self, shared: &mut Shared, pieces: &[Supplied]) -> Result<usize, Missing> {
+    pub(crate) fn supply_lost(&self, context: &mut DiskContext, pieces: &[Supplied]) -> Result<usize, Missing> {
         let group: GroupId = self.spec.group;
         let matching: Vec<(LocatedBlock, Bytes)> = self.map.look(|map| {
             let mut matching: Vec<(LocatedBlock, Bytes)> = Vec::new();
             for piece in pieces {
                 for (lba, data) in piece.blocks.clone().zip(piece.data.chunks_exact(BLOCK_SIZE as usize)) {
                     let address: Range<u64> = lba..lba + 1;
-                    let births = shared.repairs.lost.births_at(group, lba);
+                    let births = context.repairs.lost.births_at(group, lba);
                     let versions = births.flat_map(|birth| map.born_at(&address, birth));
                     let fitting = versions.filter(|(_, lost)| lost.crc == crc32c(data));
                     matching.extend(fitting.map(|(_, lost)| (lost, piece.data.slice_ref(data))));
@@ -176,7 +182,7 @@ impl Group {
             matching
         })?;
         for (lost, data) in &matching {
-            shared.supply(group, lost.lba.0, lost.block.0, lost.crc, data);
+            context.supply(group, lost.lba.0, lost.block.0, lost.crc, data);
         }
         Ok(matching.len())
     }

@@ -68,7 +68,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Entry
 
 use super::Group;
 use super::apply::ApplyOutcome;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
 use crate::membership::{Effect, Membership, first_revision};
@@ -173,11 +173,11 @@ impl Group {
     }
 
     /// Makes what was just applied of changes known to the next restart.
-    pub(super) fn persist_revision(&mut self, shared: &mut Shared) {
+    pub(super) fn persist_revision(&mut self, context: &mut DiskContext) {
         let revision = self.membership.revision;
         let pending = self.pending_revision.map(|pending| pending.revision);
         if revision > self.durable_revision.max(pending.unwrap_or_default()) {
-            let record = self.push_hard_state(shared);
+            let record = self.push_hard_state(context);
             self.pending_revision = Some(PendingRevision { record, revision });
         }
     }
@@ -202,53 +202,53 @@ impl Group {
     }
 
     /// Makes a change of the members, if this leader may.
-    pub(crate) fn change_members(&mut self, shared: &mut Shared, id: CommandId, change: &MemberChange) {
+    pub(crate) fn change_members(&mut self, context: &mut DiskContext, id: CommandId, change: &MemberChange) {
         if let MemberChange::Salvage(salvage) = change {
-            return self.salvage(shared, id, *salvage);
+            return self.salvage(context, id, *salvage);
         }
         let origin = Origin::Command(id);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         let refused = |reason| Err(CommandError::Refused(reason));
         if !self.leads_with_all_applied() {
             let reason = "the leader is new and has not committed an entry of its own yet: ask again".to_owned();
-            return shared.end_command(id, refused(reason));
+            return context.end_command(id, refused(reason));
         }
         if self.node.raft.has_pending_conf() {
             let reason = "another change of the members is under way: ask again".to_owned();
-            return shared.end_command(id, refused(reason));
+            return context.end_command(id, refused(reason));
         }
         match self.membership.check(change) {
-            Ok(Effect::Nothing) => return shared.end_command(id, Ok(CommandReply::Done)),
+            Ok(Effect::Nothing) => return context.end_command(id, Ok(CommandReply::Done)),
             Ok(Effect::Changes) => {}
-            Err(reason) => return shared.end_command(id, refused(reason)),
+            Err(reason) => return context.end_command(id, refused(reason)),
         }
-        if let Err(reason) = self.check_live(shared, change) {
-            return shared.end_command(id, refused(reason));
+        if let Err(reason) = self.check_live(context, change) {
+            return context.end_command(id, refused(reason));
         }
         let header = EntryHeader::Members { change: *change }.encode().to_vec();
         if let Err(error) = self.node.propose_conf_change(header, conf_change_of(change)) {
             tracing::debug!(group = %self.spec.group, %error, "change of members dropped");
-            return shared.end_command(id, refused("the leader is busy: ask again".to_owned()));
+            return context.end_command(id, refused("the leader is busy: ask again".to_owned()));
         }
-        self.note_proposal(shared, origin, 0, None);
+        self.note_proposal(context, origin, 0, None);
     }
 
     /// Whether the group would still be able to commit with those of its members who answer now.
-    fn check_live(&mut self, shared: &mut Shared, change: &MemberChange) -> Result<(), String> {
+    fn check_live(&mut self, context: &mut DiskContext, change: &MemberChange) -> Result<(), String> {
         match *change {
             MemberChange::AddLearner(_) | MemberChange::Salvage(_) => Ok(()),
-            MemberChange::Promote(replica) => self.check_caught_up(shared, replica),
-            MemberChange::Remove(replica) if replica == self.replica => Err(self.hand_over(shared)),
+            MemberChange::Promote(replica) => self.check_caught_up(context, replica),
+            MemberChange::Remove(replica) if replica == self.replica => Err(self.hand_over(context)),
             MemberChange::Remove(replica) => {
                 let left = self.membership.voters.iter().map(|member| member.replica);
                 let left: Vec<ReplicaId> = left.filter(|voter| *voter != replica).collect();
-                let silent = left.iter().filter(|voter| !self.is_live(shared, **voter));
+                let silent = left.iter().filter(|voter| !self.is_live(context, **voter));
                 let silent: Vec<String> = silent.map(ToString::to_string).collect();
                 let live = left.len() - silent.len();
                 if live > left.len() / 2 {
-                    return self.check_answered_since_asked(shared, replica, &left);
+                    return self.check_answered_since_asked(context, replica, &left);
                 }
                 Err(format!(
                     "without replica {replica} only {live} of {} voters would answer (silent: {}): bring those back first",
@@ -262,14 +262,14 @@ impl Group {
     /// Whether a quorum of the voters that are `left` without `replica` was alive after its removal was first asked for.
     fn check_answered_since_asked(
         &mut self,
-        shared: &Shared,
+        context: &DiskContext,
         replica: ReplicaId,
         left: &[ReplicaId],
     ) -> Result<(), String> {
-        if !left.len().is_multiple_of(2) || !self.membership.is_voter(replica) || !self.is_live(shared, replica) {
+        if !left.len().is_multiple_of(2) || !self.membership.is_voter(replica) || !self.is_live(context, replica) {
             return Ok(());
         }
-        let asked_at: Timestamp = self.lease.probe_for(replica, shared.now);
+        let asked_at: Timestamp = self.lease.probe_for(replica, context.now);
         let has_answered = |voter: &&ReplicaId| {
             **voter == self.replica || self.lease.last_answer(self.term(), **voter) >= Some(asked_at)
         };
@@ -281,8 +281,8 @@ impl Group {
         ))
     }
 
-    pub(super) fn check_caught_up(&self, shared: &Shared, replica: ReplicaId) -> Result<(), String> {
-        if !self.is_live(shared, replica) {
+    pub(super) fn check_caught_up(&self, context: &DiskContext, replica: ReplicaId) -> Result<(), String> {
+        if !self.is_live(context, replica) {
             return Err(format!("replica {replica} does not answer: it cannot be promoted"));
         }
         let matched = self.matched(replica);
@@ -303,35 +303,35 @@ impl Group {
     }
 
     /// Whether a member answers, and its disk does too.
-    pub(super) fn is_live(&self, shared: &Shared, replica: ReplicaId) -> bool {
+    pub(super) fn is_live(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         if self.is_hibernating() {
-            return self.beats_for(shared, replica);
+            return self.beats_for(context, replica);
         }
-        self.answers_in_time(shared, replica) && !self.succession.is_stalled(replica)
+        self.answers_in_time(context, replica) && !self.succession.is_stalled(replica)
     }
 
     /// Whether a member has answered within an election time-out, or as soon as a congested link allows.
-    pub(super) fn answers_in_time(&self, shared: &Shared, replica: ReplicaId) -> bool {
+    pub(super) fn answers_in_time(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         replica == self.replica
             || self
                 .lease
                 .last_answer(self.term(), replica)
                 .max(self.answered_before_waking(replica))
-                .is_some_and(|stamp| self.is_recent(shared, replica, stamp))
-            || self.awaits_first_answer(shared, replica)
+                .is_some_and(|stamp| self.is_recent(context, replica, stamp))
+            || self.awaits_first_answer(context, replica)
     }
 
     /// Voters that have not answered within an election time-out, as the leader sees it.
-    pub(super) fn silent(&self, shared: &Shared) -> Vec<ReplicaId> {
+    pub(super) fn silent(&self, context: &DiskContext) -> Vec<ReplicaId> {
         let others = self.other_voters().filter(|_| self.is_leader());
-        others.filter(|voter| !self.is_live(shared, *voter)).collect()
+        others.filter(|voter| !self.is_live(context, *voter)).collect()
     }
 
     /// A leader does not remove itself: its followers could not tell that from its death, and would wait for as long.
-    pub(super) fn hand_over(&mut self, shared: &mut Shared) -> String {
+    pub(super) fn hand_over(&mut self, context: &mut DiskContext) -> String {
         let own = self.replica;
-        match self.successor(shared) {
-            Some(successor) if self.transfer(shared, successor) => {
+        match self.successor(context) {
+            Some(successor) if self.transfer(context, successor) => {
                 format!("replica {own} leads the group: it hands leadership to replica {successor} now; ask again")
             }
             _ => format!("replica {own} leads the group and no other voter can take over now: ask again"),
@@ -339,7 +339,12 @@ impl Group {
     }
 
     /// Applies a change, here and in raft-rs.
-    pub(super) fn apply_members(&mut self, shared: &mut Shared, index: u64, change: &MemberChange) -> ApplyOutcome {
+    pub(super) fn apply_members(
+        &mut self,
+        context: &mut DiskContext,
+        index: u64,
+        change: &MemberChange,
+    ) -> ApplyOutcome {
         let before: Vec<ReplicaId> = self.membership.all().map(|member| member.replica).collect();
         if !self.membership.apply(LogIndex(index), change) {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
@@ -367,8 +372,8 @@ impl Group {
         self.strangers
             .retain(|stranger, _| *stranger > self.membership.replica_last);
         if self.member(replica).is_none() {
-            self.forget_followers(shared, Some(replica));
-            self.rooms.forget(replica);
+            self.forget_followers(context, Some(replica));
+            self.follower_space.forget(replica);
         }
         if self.is_leader() && !self.membership.is_voter(self.replica) {
             self.step_down();

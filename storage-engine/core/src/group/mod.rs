@@ -8,8 +8,8 @@
 mod apply;
 mod catch_up;
 mod changes;
+mod compaction;
 mod congestion;
-mod cut;
 mod demand;
 mod early_ack;
 mod external;
@@ -19,7 +19,6 @@ mod follower_read;
 mod free_space;
 mod hibernation;
 mod history;
-mod hold;
 mod leader_transfer;
 mod lease;
 mod lost;
@@ -45,6 +44,7 @@ mod swap;
 mod table;
 mod uncommitted;
 mod window;
+mod write_barrier;
 mod zeros;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -59,7 +59,7 @@ use cairn_format::peer::{CatchUpOffer, PeerMessage, RaftKind, RaftMessage};
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
-use crate::disk::{Origin, Room, Shared};
+use crate::disk::{DiskContext, Origin, Room};
 use crate::event::{CommandError, CommandId, GroupSpec, Member, Report, Stage};
 use crate::log::{Record, Ticket};
 use crate::map::{BlockMap, Maps};
@@ -219,13 +219,13 @@ pub(crate) struct Group {
     uncommitted: uncommitted::Uncommitted,
     external: external::External,
     /// Writes are held back for a snapshot of several volumes.
-    hold: Option<hold::Hold>,
+    write_barrier: Option<write_barrier::WriteBarrier>,
     flattening: flatten::Flattening,
     history: revert::History,
     demand: restore::Demand,
     carrying: lost::Carrying,
     /// What followers last said their disks can take.
-    rooms: free_space::Rooms,
+    follower_space: free_space::FollowerSpace,
     admission: free_space::Admission,
     /// What the disk has no room for.
     lack: Option<free_space::Lack>,
@@ -311,8 +311,8 @@ fn raft_node(config: &Config, mut log: GroupLog, members: &Membership) -> Result
         .map_err(|error| CommandError::Refused(format!("replica {}: {error}", config.id)))
 }
 
-fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
-    let timing = &shared.config.timing;
+fn raft_config(replica: ReplicaId, applied: u64, context: &DiskContext) -> Config {
+    let timing = &context.config.timing;
     let election = timing.election_ticks as usize;
     Config {
         id: replica.get(),
@@ -326,27 +326,27 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
         check_quorum: true,
         pre_vote: true,
         // What a turn proposes is joined in `message::join_appends`; raft-rs's own way loses entries.
-        batch_append: mutated!(shared.seeded, EmptyAppendJoined),
-        skip_bcast_commit: !mutated!(shared.seeded, EmptyAppendJoined),
+        batch_append: mutated!(context.seeded, EmptyAppendJoined),
+        skip_bcast_commit: !mutated!(context.seeded, EmptyAppendJoined),
         ..Config::default()
     }
 }
 
 impl Recovered {
-    fn raft_config(&self, shared: &Shared) -> Config {
-        raft_config(self.replica, self.applied, shared)
+    fn raft_config(&self, context: &DiskContext) -> Config {
+        raft_config(self.replica, self.applied, context)
     }
 }
 
 impl Group {
     /// Starts a replica from what its log holds.
-    pub(crate) fn start(found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
+    pub(crate) fn start(found: Recovered, is_new: bool, context: &DiskContext) -> Result<Self, CommandError> {
         Ok(Self {
             replica: found.replica,
             counted_to: found.kept_to(),
             is_new: is_new && found.is_founder(),
             fresh: is_new && found.is_founder(),
-            node: raft_node(&found.raft_config(shared), found.log, &found.membership)?,
+            node: raft_node(&found.raft_config(context), found.log, &found.membership)?,
             durable_revision: found.membership.revision,
             membership: found.membership,
             members_changed: false,
@@ -360,7 +360,7 @@ impl Group {
             salvage_waiting: None,
             durable_term: 0,
             early_acks: early_ack::EarlyAcks::default(),
-            map: with_seeded_faults(found.map, shared),
+            map: with_seeded_faults(found.map, context),
             mark: None,
             receiver: None,
             serving: catch_up::Serving::default(),
@@ -375,7 +375,7 @@ impl Group {
             epoch: found.epoch,
             holder: found.holder,
             reservations: found.reservations,
-            holder_heard: shared.now,
+            holder_heard: context.now,
             holder_at: None,
             applied: found.applied,
             applied_term: found.applied_term,
@@ -392,17 +392,17 @@ impl Group {
             fetch_last: 0,
             uncommitted: uncommitted::Uncommitted::default(),
             external: external::External::default(),
-            hold: None,
+            write_barrier: None,
             flattening: flatten::Flattening::default(),
             history: revert::History::default(),
             demand: restore::Demand::default(),
             carrying: lost::Carrying::default(),
-            rooms: free_space::Rooms::default(),
+            follower_space: free_space::FollowerSpace::default(),
             admission: free_space::Admission::default(),
             may_overdraw: false,
             lack: None,
             heard: HeardStamp::default(),
-            started: shared.now,
+            started: context.now,
             created_sequence: if is_new { u64::MAX } else { found.created_sequence },
             election: ElectionTimeout::default(),
             known: KnownLeader::default(),
@@ -445,33 +445,33 @@ impl Group {
     /// A replica that has just been recovered may have told a leader before that it would vote for nobody else: see the
     /// `lease` module. One that was made in this run has not: it answers a leader when its creation is durable, as the term that it
     /// hears of must be, and raft-rs remembers for it since.
-    fn may_vote(&self, shared: &Shared) -> bool {
+    fn may_vote(&self, context: &DiskContext) -> bool {
         self.is_new
-            || shared.now.since(self.started) >= shared.config.timing.election_timeout()
-            || mutated!(shared.seeded, VotesAfterRestart)
+            || context.now.since(self.started) >= context.config.timing.election_timeout()
+            || mutated!(context.seeded, VotesAfterRestart)
     }
 
     /// Time passes for the group.
-    pub(crate) fn tick(&mut self, shared: &mut Shared) {
+    pub(crate) fn tick(&mut self, context: &mut DiskContext) {
         self.election.age = self.election.age.wrapping_add(1);
-        self.expire_reads(shared);
-        self.tick_receiver(shared);
-        self.tick_leading(shared);
-        self.tick_succession(shared);
-        self.tick_reach(shared);
-        self.tick_lack(shared);
-        self.tick_points(shared);
-        self.tick_uncommitted(shared);
+        self.expire_reads(context);
+        self.tick_receiver(context);
+        self.tick_leading(context);
+        self.tick_succession(context);
+        self.tick_reach(context);
+        self.tick_lack(context);
+        self.tick_points(context);
+        self.tick_uncommitted(context);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
         if self.is_installing() || self.salvaging.is_some() || self.carrying.is_fenced {
             return;
         }
-        if shared.draining && !self.is_leader() {
+        if context.draining && !self.is_leader() {
             return;
         }
-        self.draw_election_timeout(shared);
-        let waits: bool = shared.is_any_congested() && self.waits_for_links(shared);
-        if !waits && !self.may_not_campaign() && !self.skip_campaign(shared) {
+        self.draw_election_timeout(context);
+        let waits: bool = context.is_any_congested() && self.waits_for_links(context);
+        if !waits && !self.may_not_campaign() && !self.skip_campaign(context) {
             self.node.tick();
         }
         let is_first = self
@@ -481,8 +481,8 @@ impl Group {
             .is_some_and(|member| member.replica == self.replica);
         let nobody_leads = self.node.raft.leader_id == 0;
         let is_due: bool =
-            self.election.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !shared.latency.is_stalled(shared.now);
-        if self.fresh && is_first && nobody_leads && is_due && !self.awaits_delayed_votes(shared) {
+            self.election.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !context.latency.is_stalled(context.now);
+        if self.fresh && is_first && nobody_leads && is_due && !self.awaits_delayed_votes(context) {
             self.campaign();
         }
         self.fresh &= nobody_leads;
@@ -512,13 +512,13 @@ impl Group {
     }
 
     /// raft-rs draws its time-outs from the thread's generator; the core is deterministic, so it draws its own.
-    fn draw_election_timeout(&mut self, shared: &mut Shared) {
+    fn draw_election_timeout(&mut self, context: &mut DiskContext) {
         let (term, state) = (self.term(), self.node.raft.state);
         if (self.election.term, self.election.state) != (term, state) || self.election.ticks == 0 {
-            let base = u64::from(shared.config.timing.election_ticks);
+            let base = u64::from(context.config.timing.election_ticks);
             #[allow(clippy::cast_possible_truncation, reason = "a few dozen ticks")]
             let ticks = match self.floor {
-                None => base + shared.random_below(base / 2 + 1),
+                None => base + context.random_below(base / 2 + 1),
                 // It does not campaign, and must be free to vote before it would.
                 Some(_) => base + base / 2,
             } as usize;
@@ -533,29 +533,29 @@ impl Group {
     }
 
     /// A Raft message has arrived from a disk.
-    pub(crate) fn step(&mut self, shared: &mut Shared, disk: DiskId, mut wire: RaftMessage) {
+    pub(crate) fn step(&mut self, context: &mut DiskContext, disk: DiskId, mut wire: RaftMessage) {
         if wire.to != self.replica || !self.hears(wire.from, disk) {
             tracing::debug!(group = %self.spec.group, from = %wire.from, to = %wire.to, "message for another replica");
             return;
         }
-        self.wake_for_message(shared, &wire);
+        self.wake_for_message(context, &wire);
         if wire.kind == RaftKind::TimeoutNow {
             // Its promotion may have been committed by a message of this turn, and raft-rs does not campaign before that is applied.
-            self.drive(shared);
+            self.drive(context);
         }
-        if !self.accepts(shared, &wire) || self.take_reach_message(shared, &wire) {
+        if !self.accepts(context, &wire) || self.take_reach_message(context, &wire) {
             return;
         }
         if let Some(reason) = self.forgotten(&wire) {
-            shared.report(Report::DiskFailed(reason));
+            context.report(Report::DiskFailed(reason));
             return;
         }
         self.note_first_append(&wire);
         self.hold_commit_back(&mut wire);
-        self.cut_to_what_fits(shared, &mut wire);
-        self.note_response(shared, &wire);
+        self.cut_to_what_fits(context, &mut wire);
+        self.note_response(context, &wire);
         let (kind, term, stamp_ns) = (wire.kind, wire.term.get(), wire.stamp_ns);
-        if kind == RaftKind::Append && mutated!(shared.seeded, CommitOneTooFar) {
+        if kind == RaftKind::Append && mutated!(context.seeded, CommitOneTooFar) {
             wire.commit = LogIndex(wire.commit.get() + 1);
         }
         let message = message::from_wire(&wire);
@@ -563,12 +563,12 @@ impl Group {
             if !entry.payload.is_empty() {
                 let payload = std::mem::take(&mut entry.payload);
                 let (index, term) = (entry.index, entry.term);
-                self.stage(shared, EntryId { index, term }, payload);
+                self.stage(context, EntryId { index, term }, payload);
             }
         }
         let is_response: bool = matches!(kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse);
         if is_response && term == self.term() && self.is_leader() {
-            return self.step_response(shared, &wire, message);
+            return self.step_response(context, &wire, message);
         }
         if let Err(error) = self.node.step(message) {
             tracing::debug!(group = %self.spec.group, ?kind, %error, "message not taken");
@@ -581,7 +581,7 @@ impl Group {
                 stamp_ns
             };
             self.heard = HeardStamp { term, stamp_ns: latest };
-            self.hear_demand(shared, &wire);
+            self.hear_demand(context, &wire);
         }
     }
 
@@ -607,21 +607,21 @@ impl Group {
         })
     }
 
-    fn accepts(&self, shared: &Shared, wire: &RaftMessage) -> bool {
+    fn accepts(&self, context: &DiskContext, wire: &RaftMessage) -> bool {
         let is_backed_up =
-            || self.persists.len() > STALLED_PERSISTS_MAX || shared.log.queued_bytes() > STALLED_BYTES_MAX;
+            || self.persists.len() > STALLED_PERSISTS_MAX || context.log.queued_bytes() > STALLED_BYTES_MAX;
         match wire.kind {
-            _ if shared.latency.are_writes_hung(shared.now) => false,
-            RaftKind::Append if shared.latency.is_stalled(shared.now) && is_backed_up() => false,
-            RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(shared) && self.is_above_floor(wire),
-            RaftKind::TimeoutNow => !shared.draining && !self.is_installing() && self.floor.is_none(),
-            RaftKind::Append => !shared.log.is_exhausted() && self.unapplied.len() < UNAPPLIED_MAX,
+            _ if context.latency.are_writes_hung(context.now) => false,
+            RaftKind::Append if context.latency.is_stalled(context.now) && is_backed_up() => false,
+            RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(context) && self.is_above_floor(wire),
+            RaftKind::TimeoutNow => !context.draining && !self.is_installing() && self.floor.is_none(),
+            RaftKind::Append => !context.log.is_exhausted() && self.unapplied.len() < UNAPPLIED_MAX,
             _ => true,
         }
     }
 
     /// What a follower's message says beside Raft: its stamp and its room.
-    fn note_response(&mut self, shared: &mut Shared, wire: &RaftMessage) {
+    fn note_response(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         if !matches!(wire.kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse) {
             return;
         }
@@ -633,22 +633,22 @@ impl Group {
         let is_confirmed = wire.kind == RaftKind::AppendResponse && !wire.reject;
         let confirmed = if is_confirmed { wire.index.get() } else { 0 };
         let matched = self.matched(wire.from).max(confirmed);
-        self.note_progress(shared, wire.from, room, matched);
+        self.note_progress(context, wire.from, room, matched);
         if wire.stamp_ns != 0 {
-            let stamp = if mutated!(shared.seeded, LeaseFromArrival) {
-                shared.now
+            let stamp = if mutated!(context.seeded, LeaseFromArrival) {
+                context.now
             } else {
                 Timestamp::from_nanos(wire.stamp_ns)
             };
             self.lease.answered(wire.term.get(), wire.from, stamp);
         }
         if wire.kind == RaftKind::AppendResponse && !wire.reject && self.is_leader() {
-            self.measure_replication(shared, wire.from, wire.index.get());
+            self.measure_replication(context, wire.from, wire.index.get());
         }
     }
 
     /// Emits the replication time of proposals that a majority of followers' answers has just covered.
-    fn measure_replication(&mut self, shared: &mut Shared, from: ReplicaId, index: u64) {
+    fn measure_replication(&mut self, context: &mut DiskContext, from: ReplicaId, index: u64) {
         if index <= self.measured_to {
             return;
         }
@@ -670,38 +670,38 @@ impl Group {
         };
         if covered > self.measured_to {
             for proposal in self.proposals.range(self.measured_to + 1..=covered) {
-                shared.measured(Stage::Replication, proposal.since);
+                context.measured(Stage::Replication, proposal.since);
             }
             self.measured_to = covered;
         }
     }
 
     /// Takes what has become ready.
-    pub(crate) fn drive(&mut self, shared: &mut Shared) {
+    pub(crate) fn drive(&mut self, context: &mut DiskContext) {
         if !self.unapplied.is_empty() {
-            self.apply(shared, Vec::new());
-            self.persist_revision(shared);
-            self.note_read_states(shared, Vec::new());
-            self.finish_salvage(shared);
+            self.apply(context, Vec::new());
+            self.persist_revision(context);
+            self.note_read_states(context, Vec::new());
+            self.finish_salvage(context);
         }
-        self.try_install(shared);
-        self.serve_streams(shared);
-        self.admit_delayed_writes(shared);
+        self.try_install(context);
+        self.serve_streams(context);
+        self.admit_delayed_writes(context);
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             let (number, term): (u64, u64) = (ready.number(), self.term());
-            self.note_leader(shared);
+            self.note_leader(context);
             let restored = ready.snapshot().get_metadata().index;
-            let installed = (restored != 0).then(|| self.install(shared, restored, number));
+            let installed = (restored != 0).then(|| self.install(context, restored, number));
             let entries = ready.take_entries();
             let indices = entries.first().zip(entries.last());
             let indices = indices.map(|(first, last)| first.index..=last.index);
-            let mut ticket = self.append_entries(shared, entries).or(installed);
+            let mut ticket = self.append_entries(context, entries).or(installed);
             if let Some(hard_state) = ready.hs() {
                 self.node.mut_store().set_hard_state(hard_state.clone());
             }
             if ready.must_sync() {
-                ticket = Some(self.push_hard_state(shared));
+                ticket = Some(self.push_hard_state(context));
             }
             let leader_messages = ready.take_messages();
             let mut messages = ready.take_persisted_messages();
@@ -711,45 +711,45 @@ impl Group {
             // A leader's appends leave before its own frame is even composed (Raft thesis, section 10.2.1).
             if !leader_messages.is_empty() {
                 for message in message::join_appends(leader_messages) {
-                    self.send(shared, message);
+                    self.send(context, message);
                 }
             }
             while let Some(place) = messages.iter().position(|message| self.may_answer_at_once(message)) {
-                self.send(shared, messages.remove(place));
+                self.send(context, messages.remove(place));
             }
-            if mutated!(shared.seeded, AcksBeforeDurable) {
+            if mutated!(context.seeded, AcksBeforeDurable) {
                 let is_confirmation = |message: &mut Message| message.get_msg_type() == MessageType::MsgAppendResponse;
                 for message in messages.extract_if(.., is_confirmation) {
-                    self.send(shared, message);
+                    self.send(context, message);
                 }
             }
-            self.apply(shared, committed);
-            self.persist_revision(shared);
-            self.note_read_states(shared, read_states);
-            self.prefer_state(shared);
+            self.apply(context, committed);
+            self.persist_revision(context);
+            self.note_read_states(context, read_states);
+            self.prefer_state(context);
             self.await_persist(
-                shared,
+                context,
                 Persist {
                     ticket: ticket.unwrap_or(Ticket(0)),
                     number,
                     term,
-                    since: shared.now,
+                    since: context.now,
                     entries: indices,
                     messages,
                 },
             );
-            self.finish_salvage(shared);
+            self.finish_salvage(context);
         }
-        self.acknowledge_committed(shared);
-        self.unstage(shared);
-        self.pace_followers(shared);
-        self.truncate_log(shared);
-        self.prepare_next_appends(shared);
-        self.deliver_external(shared);
+        self.acknowledge_committed(context);
+        self.unstage(context);
+        self.pace_followers(context);
+        self.truncate_log(context);
+        self.prepare_next_appends(context);
+        self.deliver_external(context);
     }
 
     /// Writes entries to the log; the record of the last one.
-    fn append_entries(&mut self, shared: &mut Shared, entries: Vec<Entry>) -> Option<Ticket> {
+    fn append_entries(&mut self, context: &mut DiskContext, entries: Vec<Entry>) -> Option<Ticket> {
         if entries.is_empty() {
             return None;
         }
@@ -762,18 +762,18 @@ impl Group {
             let staged = self.staged.get_mut(next).filter(|(id, _)| *id == own);
             let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
-                shared.log.unreserve(&payload);
-                shared
+                context.log.unreserve(&payload);
+                context
                     .ledger
                     .writers
-                    .wrote(self.spec.group, payload.len() as u64, shared.now);
+                    .wrote(self.spec.group, payload.len() as u64, context.now);
             }
             let header = members::header_of(&entry).clone();
-            self.load_ahead(shared, &header);
+            self.load_ahead(context, &header);
             if may_have_placeholder(&payload) {
-                self.note_placeholders(shared, index, &header, &payload);
+                self.note_placeholders(context, index, &header, &payload);
             }
-            ticket = Some(shared.log.push(Record::Entry {
+            ticket = Some(context.log.push(Record::Entry {
                 group: self.spec.group,
                 term,
                 index,
@@ -791,9 +791,9 @@ impl Group {
         ticket
     }
 
-    fn push_hard_state(&self, shared: &mut Shared) -> Ticket {
+    fn push_hard_state(&self, context: &mut DiskContext) -> Ticket {
         let hard_state: &HardState = self.node.store().hard_state();
-        shared.log.push(Record::HardState {
+        context.log.push(Record::HardState {
             group: self.spec.group,
             term: Term(hard_state.term),
             vote: ReplicaId(hard_state.vote),
@@ -802,22 +802,22 @@ impl Group {
     }
 
     /// Writes term and vote behind the record that the replica begins with.
-    pub(crate) fn remember(&self, shared: &mut Shared) {
-        self.push_hard_state(shared);
+    pub(crate) fn remember(&self, context: &mut DiskContext) {
+        self.push_hard_state(context);
     }
 
     /// Queues a ready until its records are durable; at once if it and all before it have none.
-    fn await_persist(&mut self, shared: &mut Shared, mut persist: Persist) {
+    fn await_persist(&mut self, context: &mut DiskContext, mut persist: Persist) {
         if persist.ticket == Ticket(0) {
             match self.persists.back() {
                 Some(before) => persist.ticket = before.ticket,
-                None => return self.persisted(shared, persist),
+                None => return self.persisted(context, persist),
             }
         }
         self.persists.push_back(persist);
     }
 
-    fn persisted(&mut self, shared: &mut Shared, persist: Persist) {
+    fn persisted(&mut self, context: &mut DiskContext, persist: Persist) {
         self.node.on_persist_ready(persist.number);
         self.durable_term = persist.term;
         self.installed(persist.number);
@@ -825,28 +825,28 @@ impl Group {
             let last: Option<&LogEntry> = self.node.store().get(*entries.end());
             let is_write: bool = last.is_some_and(|entry| !entry.payload.is_empty()) && !self.is_external();
             if is_write && self.membership.is_voter(self.replica) {
-                shared.throttle.served(Kind::Append, persist.since, shared.now);
+                context.throttle.served(Kind::Append, persist.since, context.now);
             }
-            self.release_or_retain(shared, entries.clone());
-            if mutated!(shared.seeded, AcksBeforeMajority) {
-                self.acknowledge_unsafely(shared, entries);
+            self.release_or_retain(context, entries.clone());
+            if mutated!(context.seeded, AcksBeforeMajority) {
+                self.acknowledge_unsafely(context, entries);
             }
         }
         for message in persist.messages {
-            self.send(shared, message);
+            self.send(context, message);
         }
     }
 
     /// Records up to `ticket` are durable.
-    pub(crate) fn durable(&mut self, shared: &mut Shared, ticket: Ticket) {
+    pub(crate) fn durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
         self.revision_durable(ticket);
         while self.persists.front().is_some_and(|persist| persist.ticket <= ticket) {
             if let Some(persist) = self.persists.pop_front() {
-                self.persisted(shared, persist);
+                self.persisted(context, persist);
             }
         }
         self.portions_durable(ticket);
-        self.uncommitted_durable(shared, ticket);
+        self.uncommitted_durable(context, ticket);
     }
 
     /// An entry's frame was composed.
@@ -857,7 +857,7 @@ impl Group {
         }
     }
 
-    fn note_leader(&mut self, shared: &mut Shared) {
+    fn note_leader(&mut self, context: &mut DiskContext) {
         let known = KnownLeader {
             replica: self.node.raft.leader_id,
             is_local: self.is_leader(),
@@ -867,19 +867,19 @@ impl Group {
         }
         if known.is_local && !self.known.is_local {
             self.lease.begin(self.term());
-            self.leading.begin(shared.now);
-            self.abandon_transfer(shared);
-            self.holder_heard = shared.now;
+            self.leading.begin(context.now);
+            self.abandon_transfer(context);
+            self.holder_heard = context.now;
             self.holder_at = None;
             self.measured_to = self.node.store().last();
-            self.rooms.clear();
+            self.follower_space.clear();
             self.admission.zeros = zeros::Unapplied::default();
             self.succession = leader_transfer::Succession::default();
         }
         if !known.is_local && self.known.is_local {
-            self.abandon_reads(shared);
-            self.abandon_proposals(shared);
-            self.stop_replicating(shared);
+            self.abandon_reads(context);
+            self.abandon_proposals(context);
+            self.stop_replicating(context);
             self.history = revert::History::default();
             self.drop_mark();
         }
@@ -888,7 +888,7 @@ impl Group {
         let leader = self.leader();
         let is_local = leader == Some(self.replica);
         tracing::info!(group = %self.spec.group, term = self.term(), ?leader, is_local, "leader");
-        shared.report(Report::LeaderChanged {
+        context.report(Report::LeaderChanged {
             group: self.spec.group,
             leader,
             is_local,
@@ -896,24 +896,24 @@ impl Group {
     }
 
     /// The replica is about to be dropped: nobody waits for it any longer.
-    pub(crate) fn abandon(&mut self, shared: &mut Shared) {
-        self.wake(shared);
+    pub(crate) fn abandon(&mut self, context: &mut DiskContext) {
+        self.wake(context);
         if let Some(id) = self.salvaging.take() {
-            shared.end_command(id, Err(CommandError::Uncertain));
+            context.end_command(id, Err(CommandError::Uncertain));
         }
-        self.unstage(shared);
-        self.lacks_nothing(shared);
-        self.abandon_reads(shared);
-        self.forget_gathering(shared);
-        self.abandon_proposals(shared);
-        self.stop_replicating(shared);
+        self.unstage(context);
+        self.lacks_nothing(context);
+        self.abandon_reads(context);
+        self.forget_gathering(context);
+        self.abandon_proposals(context);
+        self.stop_replicating(context);
     }
 
     /// Gives back what a leader has taken of its disk's windows and memory.
-    fn stop_replicating(&mut self, shared: &mut Shared) {
-        self.forget_followers(shared, None);
-        self.refuse_delayed_writes(shared);
-        while self.release_oldest_retained(shared) {}
+    fn stop_replicating(&mut self, context: &mut DiskContext) {
+        self.forget_followers(context, None);
+        self.refuse_delayed_writes(context);
+        while self.release_oldest_retained(context) {}
     }
 
     /// Whether the leader, as known here, has changed since this was last asked.
@@ -922,50 +922,50 @@ impl Group {
     }
 
     /// Sends a message of raft-rs.
-    fn send(&mut self, shared: &mut Shared, message: Message) {
+    fn send(&mut self, context: &mut DiskContext, message: Message) {
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            return self.send_offer(shared, &message);
+            return self.send_offer(context, &message);
         }
-        match self.stamped(shared, message) {
-            Some(wire) if wire.kind == RaftKind::Append => self.send_append(shared, wire),
-            Some(wire) => _ = self.send_wire(shared, wire),
+        match self.stamped(context, message) {
+            Some(wire) if wire.kind == RaftKind::Append => self.send_append(context, wire),
+            Some(wire) => _ = self.send_wire(context, wire),
             None => {}
         }
     }
 
     /// The wire form of a message: a leader's with its stamp, a follower's with the stamp it answers and its room.
     #[inline(always)]
-    fn stamped(&mut self, shared: &Shared, mut message: Message) -> Option<RaftMessage> {
+    fn stamped(&mut self, context: &DiskContext, mut message: Message) -> Option<RaftMessage> {
         let mut wire: RaftMessage = message::to_wire(self.spec.group, &mut message)?;
         match wire.kind {
             RaftKind::Append | RaftKind::Heartbeat => {
-                wire.stamp_ns = shared.now.as_nanos();
-                self.tell_demand(shared, &mut wire);
+                wire.stamp_ns = context.now.as_nanos();
+                self.tell_demand(context, &mut wire);
             }
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
-                let room: Room = self.space_credit(shared);
+                let room: Room = self.space_credit(context);
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
                 if wire.kind == RaftKind::HeartbeatResponse {
-                    shared.write_fitness(&mut wire);
+                    context.write_fitness(&mut wire);
                 }
                 if self.heard.term == wire.term.get() {
                     wire.stamp_ns = self.heard.stamp_ns;
                 }
             }
-            RaftKind::TimeoutNow => self.lease.revoke(shared.seeded),
+            RaftKind::TimeoutNow => self.lease.revoke(context.seeded),
             _ => {}
         }
         Some(wire)
     }
 
-    fn send_wire(&mut self, shared: &mut Shared, wire: RaftMessage) -> bool {
+    fn send_wire(&mut self, context: &mut DiskContext, wire: RaftMessage) -> bool {
         let to = wire.to;
         let Some(disk) = self.address(to) else {
             return false;
         };
-        let sent = shared.send(disk, PeerMessage::Raft(wire));
+        let sent = context.send(disk, PeerMessage::Raft(wire));
         if !sent {
-            self.unreachable(shared, to);
+            self.unreachable(context, to);
         }
         sent
     }
@@ -976,7 +976,7 @@ impl Group {
     }
 }
 
-fn with_seeded_faults(mut map: BlockMap, shared: &Shared) -> BlockMap {
-    map.set_seeded(shared.seeded);
+fn with_seeded_faults(mut map: BlockMap, context: &DiskContext) -> BlockMap {
+    map.set_seeded(context.seeded);
     map
 }

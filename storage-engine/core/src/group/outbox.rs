@@ -16,7 +16,7 @@ use super::storage::{GroupLog, LogEntry};
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{HeldEntry, ReadPurpose, Shared};
+use crate::disk::{DiskContext, HeldEntry, ReadPurpose};
 use crate::event::DiskFault;
 use crate::map::DiskRun;
 
@@ -57,16 +57,16 @@ fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Option<Vec<Pi
 
 impl Group {
     /// Sends an append, now if all its payload is in memory. Returns the number of reads, or `None` if the follower was reset instead.
-    pub(super) fn post(&mut self, shared: &mut Shared, mut message: RaftMessage) -> Option<u64> {
+    pub(super) fn post(&mut self, context: &mut DiskContext, mut message: RaftMessage) -> Option<u64> {
         let (group, to): (GroupId, ReplicaId) = (self.spec.group, message.to);
         let places: Option<Vec<PiecePlace>> = locate_payloads(self.node.store(), &mut message.entries);
-        let Some(places) = places.filter(|_| self.may_send(shared, to, &message.entries)) else {
-            self.unreachable(shared, to);
+        let Some(places) = places.filter(|_| self.may_send(context, to, &message.entries)) else {
+            self.unreachable(context, to);
             return None;
         };
         let held: &mut VecDeque<Held> = &mut self.followers.get_mut(to)?.held;
         if places.is_empty() && held.is_empty() {
-            return self.send_wire(shared, message).then_some(0);
+            return self.send_wire(context, message).then_some(0);
         }
         self.fetch_last += 1;
         let serial: u64 = self.fetch_last;
@@ -75,7 +75,7 @@ impl Group {
             message,
             missing: places.len(),
         });
-        Some(shared.read_jointly(places, |entries| ReadPurpose::Outbox {
+        Some(context.read_jointly(places, |entries| ReadPurpose::Outbox {
             group,
             to,
             serial,
@@ -86,7 +86,7 @@ impl Group {
     /// Payloads were read back for a follower.
     pub(crate) fn outbox_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         to: ReplicaId,
         serial: u64,
         entries: &JointPlaces,
@@ -103,10 +103,10 @@ impl Group {
                 index, term, header, ..
             }: PeerEntry = held.message.entries[place.piece].clone();
             let Ok(crcs) = BlockCrcs::of_header(&header) else {
-                return self.unreachable(shared, to);
+                return self.unreachable(context, to);
             };
             match data {
-                Some(payload) if crcs.verify(&payload).is_ok() => self.complete_entry(shared, entry, payload),
+                Some(payload) if crcs.verify(&payload).is_ok() => self.complete_entry(context, entry, payload),
                 data => {
                     let loss: Loss = Loss {
                         group: self.spec.group,
@@ -116,32 +116,32 @@ impl Group {
                         crcs: crcs.iter().collect(),
                         data,
                     };
-                    self.find_lost(shared, &loss, Consumer::Outbox(entry));
+                    self.find_lost(context, &loss, Consumer::Outbox(entry));
                 }
             }
         }
     }
 
     /// The repair of a payload has ended. Lost blocks are sent as placeholders. Without a verdict, the follower is probed again.
-    pub(super) fn outbox_repaired(&mut self, shared: &mut Shared, entry: HeldEntry, outcome: RepairOutcome) {
+    pub(super) fn outbox_repaired(&mut self, context: &mut DiskContext, entry: HeldEntry, outcome: RepairOutcome) {
         let Some(held) = self.held(entry) else { return };
         match outcome {
-            RepairOutcome::Found(blocks) => self.complete_entry(shared, entry, blocks.concat().into()),
+            RepairOutcome::Found(blocks) => self.complete_entry(context, entry, blocks.concat().into()),
             RepairOutcome::Lost { blocks, .. } => {
                 let PeerEntry { index, header, .. }: PeerEntry = held.message.entries[entry.entry].clone();
                 let payload: Bytes = blocks.concat().into();
-                self.note_placeholders(shared, index, &header, &payload);
-                match self.takes_placeholders(shared, entry.to) {
-                    true => self.complete_entry(shared, entry, payload),
-                    false => self.unreachable(shared, entry.to),
+                self.note_placeholders(context, index, &header, &payload);
+                match self.takes_placeholders(context, entry.to) {
+                    true => self.complete_entry(context, entry, payload),
+                    false => self.unreachable(context, entry.to),
                 }
             }
-            RepairOutcome::Unanswered => self.unreachable(shared, entry.to),
+            RepairOutcome::Unanswered => self.unreachable(context, entry.to),
         }
     }
 
     /// Adds a payload, and sends the messages that are complete at the front.
-    fn complete_entry(&mut self, shared: &mut Shared, entry: HeldEntry, payload: Bytes) {
+    fn complete_entry(&mut self, context: &mut DiskContext, entry: HeldEntry, payload: Bytes) {
         let Some(held) = self.held(entry) else { return };
         held.message.entries[entry.entry].payload = payload;
         held.missing -= 1;
@@ -149,7 +149,7 @@ impl Group {
             && follower.held.front().is_some_and(|front| front.missing == 0)
             && let Some(front) = follower.held.pop_front()
         {
-            self.send_wire(shared, front.message);
+            self.send_wire(context, front.message);
         }
     }
 

@@ -13,7 +13,7 @@ use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
 
 use super::{Group, SNAPSHOTS_MAX};
 use crate::capacity::capacity_blocks;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandId, CommandReply};
 
 const HOUR_S: u64 = 3600;
@@ -43,12 +43,18 @@ fn expired(points: &[Point], now: u64, rollout: Option<Point>) -> Vec<Point> {
 }
 
 /// Points give way on a disk with less capacity left.
-pub(crate) fn headroom_blocks(shared: &Shared) -> u64 {
-    (capacity_blocks(&shared.config.geometry) / HEADROOM_PART).clamp(ENTRY_BLOCKS_MAX.into(), HEADROOM_BLOCKS_MAX)
+pub(crate) fn headroom_blocks(context: &DiskContext) -> u64 {
+    (capacity_blocks(&context.config.geometry) / HEADROOM_PART).clamp(ENTRY_BLOCKS_MAX.into(), HEADROOM_BLOCKS_MAX)
 }
 
 impl Group {
-    pub(super) fn take_point(&mut self, shared: &mut Shared, id: CommandId, point: Point, rollout: Option<Point>) {
+    pub(super) fn take_point(
+        &mut self,
+        context: &mut DiskContext,
+        id: CommandId,
+        point: Point,
+        rollout: Option<Point>,
+    ) {
         let points: Vec<Point> = self.map.points().collect();
         let dropped: Vec<Point> = expired(&points, point.unix_s, rollout);
         let latest = points
@@ -60,30 +66,30 @@ impl Group {
             0 => latest.is_some_and(|at| self.map.is_unchanged_since(at)),
             tag => points.iter().any(|own| own.tag == tag),
         };
-        self.drop_points(shared, dropped);
+        self.drop_points(context, dropped);
         let is_incomplete: bool =
             cairn_api::history::is_rewriting(self.holder) || self.map.base().is_some_and(|base| base.is_backup());
         if !is_incomplete && !is_redundant {
-            self.wake(shared);
+            self.wake(context);
         }
-        if is_incomplete || is_redundant || !self.has_headroom(shared) {
-            return shared.end_command(id, Ok(CommandReply::Done));
+        if is_incomplete || is_redundant || !self.has_headroom(context) {
+            return context.end_command(id, Ok(CommandReply::Done));
         }
         self.propose(
-            shared,
+            context,
             Origin::Command(id),
             &EntryHeader::SnapshotCreate { snapshot: point.id() },
             Bytes::new(),
         );
     }
 
-    fn has_headroom(&self, shared: &Shared) -> bool {
-        let headroom: u64 = headroom_blocks(shared);
-        self.all_have(shared, |room| room.room_blocks >= headroom)
+    fn has_headroom(&self, context: &DiskContext) -> bool {
+        let headroom: u64 = headroom_blocks(context);
+        self.all_have(context, |room| room.room_blocks >= headroom)
     }
 
     /// Drops points for space, or for snapshots.
-    pub(super) fn tick_points(&mut self, shared: &mut Shared) {
+    pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
         if self.map.snapshot_count() == 0
             || !self.leads_with_all_applied()
             || self.applied < self.history.points_dropped_at
@@ -91,8 +97,8 @@ impl Group {
         {
             return;
         }
-        let count: usize = if self.all_have(shared, |room| room.room_blocks >= ENTRY_BLOCKS_MAX.into()) {
-            let for_space: bool = !self.map.is_merging() && !self.has_headroom(shared);
+        let count: usize = if self.all_have(context, |room| room.room_blocks >= ENTRY_BLOCKS_MAX.into()) {
+            let for_space: bool = !self.map.is_merging() && !self.has_headroom(context);
             self.map
                 .snapshot_count()
                 .saturating_sub(SNAPSHOTS_MAX)
@@ -100,14 +106,14 @@ impl Group {
         } else {
             usize::MAX
         };
-        self.drop_points(shared, self.map.points().take(count).collect());
+        self.drop_points(context, self.map.points().take(count).collect());
     }
 
-    pub(super) fn drop_points(&mut self, shared: &mut Shared, points: Vec<Point>) {
+    pub(super) fn drop_points(&mut self, context: &mut DiskContext, points: Vec<Point>) {
         for point in points {
-            self.wake(shared);
+            self.wake(context);
             self.append(
-                shared,
+                context,
                 &EntryHeader::SnapshotDelete { snapshot: point.id() },
                 Bytes::new(),
             );

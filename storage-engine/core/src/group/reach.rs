@@ -30,7 +30,7 @@ use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::peer::{RaftKind, RaftMessage};
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 /// Between two probes of a silent voter, and between two requests of a follower for leadership.
@@ -108,41 +108,41 @@ impl Reach {
 
 impl Group {
     /// Time passes.
-    pub(super) fn tick_reach(&mut self, shared: &mut Shared) {
+    pub(super) fn tick_reach(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             (self.reach.late_since, self.reach.answers) = (None, 0);
             return;
         }
-        if shared.now < self.reach.next_probe {
+        if context.now < self.reach.next_probe {
             return;
         }
-        self.reach.next_probe = shared.now.after(PROBE_PAUSE);
+        self.reach.next_probe = context.now.after(PROBE_PAUSE);
         let (timely, silent): (Vec<ReplicaId>, Vec<ReplicaId>) = self
             .other_voters()
-            .partition(|voter| self.answers_in_time(shared, *voter));
+            .partition(|voter| self.answers_in_time(context, *voter));
         if silent.is_empty() {
             self.reach.answers = 0;
         }
         if timely.len() >= self.membership.voters.len() / 2 {
             self.reach.late_since = None;
-        } else if shared.now.since(*self.reach.late_since.get_or_insert(shared.now))
-            >= shared.config.timing.election_timeout() * LATE_TIMEOUTS_MAX
+        } else if context.now.since(*self.reach.late_since.get_or_insert(context.now))
+            >= context.config.timing.election_timeout() * LATE_TIMEOUTS_MAX
         {
             tracing::warn!(group = %self.spec.group, "the quorum answers too late: stepping down");
             return self.step_down();
         }
-        if shared.now >= self.reach.next_transfer {
+        if context.now >= self.reach.next_transfer {
             for (follower, lost) in timely
                 .iter()
                 .flat_map(|one| silent.iter().map(move |lost| (*one, *lost)))
             {
-                self.send_about(shared, Note::Probe, follower, lost);
+                self.send_about(context, Note::Probe, follower, lost);
             }
         }
     }
 
     /// Sends a message that Raft does not see; `index` names the replica that it is about.
-    fn send_about(&mut self, shared: &mut Shared, note: Note, to: ReplicaId, about: ReplicaId) {
+    fn send_about(&mut self, context: &mut DiskContext, note: Note, to: ReplicaId, about: ReplicaId) {
         let message = RaftMessage {
             group: self.spec.group,
             kind: RaftKind::Unreachable,
@@ -156,28 +156,28 @@ impl Group {
             reject: note != Note::Probe,
             reject_hint: LogIndex((note == Note::Grant).into()),
             context: Bytes::new(),
-            stamp_ns: shared.now.as_nanos(),
+            stamp_ns: context.now.as_nanos(),
             free_blocks: 0,
             room_blocks: 0,
             entries: Vec::new(),
         };
-        self.send_wire(shared, message);
+        self.send_wire(context, message);
     }
 
     /// Takes a probe, or a request for leadership or its grant; false for any other message.
-    pub(super) fn take_reach_message(&mut self, shared: &mut Shared, wire: &RaftMessage) -> bool {
+    pub(super) fn take_reach_message(&mut self, context: &mut DiskContext, wire: &RaftMessage) -> bool {
         let about: ReplicaId = ReplicaId(wire.index.get());
         match wire.kind {
             RaftKind::Unreachable if wire.reject_hint.get() != 0 => {
-                self.reach.pinned_until = shared.now.after(PINNED_FOR);
+                self.reach.pinned_until = context.now.after(PINNED_FOR);
             }
             RaftKind::Unreachable if wire.reject && wire.term.get() == self.term() => {
-                self.asked_to_yield(shared, wire.from, about);
+                self.asked_to_yield(context, wire.from, about);
             }
-            RaftKind::Unreachable if wire.reject || shared.latency.is_stalled(shared.now) => {}
-            RaftKind::Unreachable if about == wire.from => self.ask_to_lead(shared, about),
-            RaftKind::Unreachable if about == self.replica => self.send_about(shared, Note::Probe, wire.from, about),
-            RaftKind::Unreachable => self.send_about(shared, Note::Probe, about, about),
+            RaftKind::Unreachable if wire.reject || context.latency.is_stalled(context.now) => {}
+            RaftKind::Unreachable if about == wire.from => self.ask_to_lead(context, about),
+            RaftKind::Unreachable if about == self.replica => self.send_about(context, Note::Probe, wire.from, about),
+            RaftKind::Unreachable => self.send_about(context, Note::Probe, about, about),
             RaftKind::TransferLeader => {}
             _ => return false,
         }
@@ -185,48 +185,48 @@ impl Group {
     }
 
     /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
-    pub(super) fn ask_to_lead(&mut self, shared: &mut Shared, sake: ReplicaId) {
-        let is_able: bool = !shared.draining && !shared.latency.is_stalled(shared.now);
+    pub(super) fn ask_to_lead(&mut self, context: &mut DiskContext, sake: ReplicaId) {
+        let is_able: bool = !context.draining && !context.latency.is_stalled(context.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.replica)
             && is_able
-            && shared.now >= self.reach.next_request
+            && context.now >= self.reach.next_request
         {
-            self.reach.next_request = shared.now.after(PROBE_PAUSE / 2);
-            self.send_about(shared, Note::Request, leader, sake);
+            self.reach.next_request = context.now.after(PROBE_PAUSE / 2);
+            self.send_about(context, Note::Request, leader, sake);
         }
     }
 
-    fn asked_to_yield(&mut self, shared: &mut Shared, to: ReplicaId, sake: ReplicaId) {
-        if !self.is_leader() || !self.is_live(shared, to) {
+    fn asked_to_yield(&mut self, context: &mut DiskContext, to: ReplicaId, sake: ReplicaId) {
+        if !self.is_leader() || !self.is_live(context, to) {
             return;
         }
         if sake.get() == 0 {
-            if shared.now >= self.reach.next_transfer && self.grant(shared, to) {
+            if context.now >= self.reach.next_transfer && self.grant(context, to) {
                 tracing::warn!(group = %self.spec.group, %to, "a gateway does not reach this leader: transferring leadership");
             }
             return;
         }
         self.reach.answers += 1;
-        let is_due: bool = self.reach.answers >= ANSWERS_MIN && shared.now >= self.reach.next_transfer;
-        if !is_due || self.answers_in_time(shared, sake) {
+        let is_due: bool = self.reach.answers >= ANSWERS_MIN && context.now >= self.reach.next_transfer;
+        if !is_due || self.answers_in_time(context, sake) {
             return;
         }
-        if shared.now < self.reach.blocked_until {
+        if context.now < self.reach.blocked_until {
             tracing::warn!(group = %self.spec.group, voter = %sake, "this leader has lost a block, and does not reach a voter: stepping down");
-            self.reach.back_off(shared.now);
-            self.reach.abstains_until = shared.now.after(BLOCKED_FOR);
+            self.reach.back_off(context.now);
+            self.reach.abstains_until = context.now.after(BLOCKED_FOR);
             self.step_down();
-        } else if self.succession.is_willing(to) && self.grant(shared, to) {
+        } else if self.succession.is_willing(to) && self.grant(context, to) {
             tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
         }
     }
 
     /// Hands leadership to a follower that asked for it; true if the attempt was started.
-    fn grant(&mut self, shared: &mut Shared, to: ReplicaId) -> bool {
-        let is_begun: bool = self.transfer(shared, to);
+    fn grant(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
+        let is_begun: bool = self.transfer(context, to);
         if is_begun {
-            self.reach.back_off(shared.now);
-            self.send_about(shared, Note::Grant, to, to);
+            self.reach.back_off(context.now);
+            self.send_about(context, Note::Grant, to, to);
         }
         is_begun
     }

@@ -27,7 +27,7 @@ use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::ask::Loss;
-use crate::disk::{Origin, ReadPurpose, Shared, blocks_match};
+use crate::disk::{DiskContext, Origin, ReadPurpose, blocks_match};
 use crate::event::DiskFault;
 use crate::map::locate::{Located, PageAt};
 use crate::map::{DiskRun, View};
@@ -104,32 +104,32 @@ impl Reads {
 
 impl Group {
     /// A leader's answer to a read, now or when Raft has confirmed that it leads.
-    pub(super) fn query(&mut self, shared: &mut Shared, origin: Origin, query: Query) {
+    pub(super) fn query(&mut self, context: &mut DiskContext, origin: Origin, query: Query) {
         if matches!(query, Query::Blocks { snapshot: None, .. }) {
-            shared.throttle.volume_read(shared.now);
+            context.throttle.volume_read(context.now);
         }
-        if self.serves_snapshot_alone(shared, origin, query) {
-            return self.answer(shared, origin, query, self.applied);
+        if self.serves_snapshot_alone(context, origin, query) {
+            return self.answer(context, origin, query, self.applied);
         }
-        let may_read_early = self.is_leader() && mutated!(shared.seeded, ReadsBeforeOwnTerm);
+        let may_read_early = self.is_leader() && mutated!(context.seeded, ReadsBeforeOwnTerm);
         if !self.leads_with_all_applied() && !may_read_early {
             return match self.is_leader() {
-                true => shared.reply(self.spec.group, origin, GatewayResult::Retry),
-                false => self.refuse_not_leading(shared, origin),
+                true => context.reply(self.spec.group, origin, GatewayResult::Retry),
+                false => self.refuse_not_leading(context, origin),
             };
         }
-        let is_leased = self.lease_end(shared).is_some_and(|end| shared.now < end);
-        if is_leased || mutated!(shared.seeded, ReadsWithoutLease) {
+        let is_leased = self.lease_end(context).is_some_and(|end| context.now < end);
+        if is_leased || mutated!(context.seeded, ReadsWithoutLease) {
             let committed = self.node.raft.raft_log.committed;
-            let Some(index) = blocks_of(query).and_then(|blocks| self.unapplied_write_to(shared, &blocks)) else {
-                return self.answer(shared, origin, query, committed);
+            let Some(index) = blocks_of(query).and_then(|blocks| self.unapplied_write_to(context, &blocks)) else {
+                return self.answer(context, origin, query, committed);
             };
             return self.reads.confirming.push(Confirming {
                 token: 0,
                 origin,
                 query,
                 index: Some(index),
-                since: shared.now,
+                since: context.now,
             });
         }
         self.reads.token_last += 1;
@@ -139,7 +139,7 @@ impl Group {
             origin,
             query,
             index: None,
-            since: shared.now,
+            since: context.now,
         });
         self.node.read_index(token.to_le_bytes().to_vec());
     }
@@ -147,67 +147,67 @@ impl Group {
     /// Where blocks are, with their checksums: if they may be read under the lease, and are data in few runs.
     pub(crate) fn locate(
         &self,
-        shared: &Shared,
+        context: &DiskContext,
         lba: Lba,
         blocks: usize,
         page: Option<&PageAt<'_>>,
     ) -> Option<Located> {
         let is_current: bool = self
-            .unapplied_write_to(shared, &(lba.0..lba.0 + blocks as u64))
+            .unapplied_write_to(context, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current
             && !is_rewriting(self.holder)
             && self.leads_with_all_applied()
-            && shared.now < self.lease_end(shared)?;
+            && context.now < self.lease_end(context)?;
         may_read.then(|| self.map.locate(lba, blocks, page))?
     }
 
     /// Until when nobody else can lead, by the clock of this core; `None` for who holds no lease.
-    pub(crate) fn lease_end(&self, shared: &Shared) -> Option<Timestamp> {
+    pub(crate) fn lease_end(&self, context: &DiskContext) -> Option<Timestamp> {
         let others = self.other_voters();
-        let since = self.lease.held_since(self.term(), others, shared.now)?;
-        let mut lease = shared.config.timing.lease();
-        if mutated!(shared.seeded, LeaseTooLong) {
+        let since = self.lease.held_since(self.term(), others, context.now)?;
+        let mut lease = context.config.timing.lease();
+        if mutated!(context.seeded, LeaseTooLong) {
             lease *= 4;
         }
-        if mutated!(shared.seeded, LeaseKeptInHibernation) && self.is_hibernating() {
+        if mutated!(context.seeded, LeaseKeptInHibernation) && self.is_hibernating() {
             lease *= 1000;
         }
         self.is_leader().then(|| since.after(lease))
     }
 
     /// Everything up to `index` must be visible to the answer.
-    fn answer(&mut self, shared: &mut Shared, origin: Origin, query: Query, index: u64) {
+    fn answer(&mut self, context: &mut DiskContext, origin: Origin, query: Query, index: u64) {
         match query {
-            Query::Barrier => self.external_barrier(shared, index, origin),
+            Query::Barrier => self.external_barrier(context, index, origin),
             Query::Reservations => {
                 let table: Vec<u8> = self.reservations.clone();
-                shared.reply(self.spec.group, origin, GatewayResult::Reservations(table));
+                context.reply(self.spec.group, origin, GatewayResult::Reservations(table));
             }
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
-            Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if shared.is_link_full(disk)) => {
-                shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
+                context.reply(self.spec.group, origin, GatewayResult::Retry);
             }
             Query::Blocks { .. } if origin.is_background() => {
                 let group: GroupId = self.spec.group;
-                if shared.latency.is_stalled(shared.now) {
-                    return shared.reply(group, origin, GatewayResult::Retry);
+                if context.latency.is_stalled(context.now) {
+                    return context.reply(group, origin, GatewayResult::Retry);
                 }
-                shared.background.push(MapRead { group, origin, query }, shared.now);
+                context.background.push(MapRead { group, origin, query }, context.now);
             }
             // Or before a disk that is stalled.
-            Query::Blocks { .. } if shared.reading.waiting() > 0 && shared.latency.is_stalled(shared.now) => {
-                shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            Query::Blocks { .. } if context.reading.waiting() > 0 && context.latency.is_stalled(context.now) => {
+                context.reply(self.spec.group, origin, GatewayResult::Retry);
             }
             // All writes to these blocks that anyone was told of are applied here.
             Query::Blocks { .. } | Query::Status { .. } => {
                 let group = self.spec.group;
                 let read = MapRead { group, origin, query };
                 if self.map.base().is_some() {
-                    return shared.map_reads.push_back(read);
+                    return context.map_reads.push_back(read);
                 }
                 let shown = self.shown(&BTreeMap::new(), query);
-                self.answer_with(shared, read, shown);
+                self.answer_with(context, read, shown);
             }
         }
     }
@@ -256,23 +256,23 @@ impl Group {
     /// committed, whoever leads, so that it is what the volume was at some time between the request and the answer.
     pub(crate) fn answer_with(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         read: MapRead,
         shown: Result<ReadAnswer, Unseen<GatewayResult>>,
     ) {
         // While it waited, the replica may have been given another state.
         if read.origin.is_background()
             && !self.leads_with_all_applied()
-            && !self.serves_snapshot_alone(shared, read.origin, read.query)
+            && !self.serves_snapshot_alone(context, read.origin, read.query)
         {
-            return shared.reply(self.spec.group, read.origin, GatewayResult::Retry);
+            return context.reply(self.spec.group, read.origin, GatewayResult::Retry);
         }
         let result = match shown {
             Ok(ReadAnswer::Blocks(found)) => {
-                if let Some(refusal) = self.demand.refuse(&found, shared.now) {
-                    return shared.reply(self.spec.group, read.origin, refusal);
+                if let Some(refusal) = self.demand.refuse(&found, context.now) {
+                    return context.reply(self.spec.group, read.origin, refusal);
                 }
-                let reads = self.gather(shared, Reader::Client(read.origin), found);
+                let reads = self.gather(context, Reader::Client(read.origin), found);
                 if let Query::Blocks {
                     lba,
                     blocks,
@@ -280,20 +280,20 @@ impl Group {
                 } = read.query
                     && self.map.base().is_none()
                 {
-                    shared.note_client_read(self.spec.group, lba.0..lba.0 + u64::from(blocks), reads);
+                    context.note_client_read(self.spec.group, lba.0..lba.0 + u64::from(blocks), reads);
                 }
                 return;
             }
             Ok(ReadAnswer::Status(extents)) => GatewayResult::Status(extents),
             Err(Unseen::Refused(result)) => result,
             Err(Unseen::Evicted(group, missing)) => {
-                return shared.postpone(Postponed::Read(read), group, missing);
+                return context.postpone(Postponed::Read(read), group, missing);
             }
         };
-        shared.reply(self.spec.group, read.origin, result);
+        context.reply(self.spec.group, read.origin, result);
     }
 
-    pub(super) fn note_read_states(&mut self, shared: &mut Shared, states: Vec<ReadState>) {
+    pub(super) fn note_read_states(&mut self, context: &mut DiskContext, states: Vec<ReadState>) {
         for state in states {
             let Ok(token) = state.request_ctx.as_slice().try_into().map(u64::from_le_bytes) else {
                 continue;
@@ -304,10 +304,10 @@ impl Group {
                 }
             }
         }
-        self.release_confirmed(shared);
+        self.release_confirmed(context);
     }
 
-    fn release_confirmed(&mut self, shared: &mut Shared) {
+    fn release_confirmed(&mut self, context: &mut DiskContext) {
         if self.reads.confirming.is_empty() {
             return;
         }
@@ -316,38 +316,38 @@ impl Group {
         let (due, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirming).into_iter().partition(is_due);
         self.reads.confirming = waiting;
         for read in due {
-            self.answer(shared, read.origin, read.query, read.index.unwrap_or(applied));
+            self.answer(context, read.origin, read.query, read.index.unwrap_or(applied));
         }
     }
 
     /// Reads that Raft has not confirmed in an election time-out are asked again by their gateways.
-    pub(super) fn expire_reads(&mut self, shared: &mut Shared) {
+    pub(super) fn expire_reads(&mut self, context: &mut DiskContext) {
         if self.reads.confirming.is_empty() {
             return;
         }
-        let delay: Option<Duration> = self.most_delayed_disk(shared).map(|disk| shared.link_delay(disk));
-        let timeout: Duration = shared.config.timing.election_timeout() + delay.unwrap_or_default();
-        let now = shared.now;
+        let delay: Option<Duration> = self.most_delayed_disk(context).map(|disk| context.link_delay(disk));
+        let timeout: Duration = context.config.timing.election_timeout() + delay.unwrap_or_default();
+        let now = context.now;
         let is_old = |waiting: &Confirming| now.since(waiting.since) > timeout;
         let (old, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirming).into_iter().partition(is_old);
         self.reads.confirming = waiting;
         for read in old {
-            shared.reply(self.spec.group, read.origin, GatewayResult::Retry);
+            context.reply(self.spec.group, read.origin, GatewayResult::Retry);
         }
     }
 
     /// The group is dropped: what is being read for its clients will not be answered.
-    pub(super) fn forget_gathering(&mut self, shared: &mut Shared) {
+    pub(super) fn forget_gathering(&mut self, context: &mut DiskContext) {
         for gathering in std::mem::take(&mut self.reads.gathering).into_values() {
             if let Reader::Client(origin) = gathering.reader {
-                shared.read_ended(origin, gathering.bytes);
+                context.read_ended(origin, gathering.bytes);
             }
         }
     }
 
-    pub(super) fn abandon_reads(&mut self, shared: &mut Shared) {
+    pub(super) fn abandon_reads(&mut self, context: &mut DiskContext) {
         for read in std::mem::take(&mut self.reads.confirming) {
-            self.refuse_not_leading(shared, read.origin);
+            self.refuse_not_leading(context, read.origin);
         }
     }
 
@@ -376,7 +376,7 @@ impl Group {
     }
 
     /// Reads what the maps have found from the disk; says how many reads of it that takes.
-    fn gather(&mut self, shared: &mut Shared, reader: Reader, found: Vec<Shown<'static>>) -> usize {
+    fn gather(&mut self, context: &mut DiskContext, reader: Reader, found: Vec<Shown<'static>>) -> usize {
         let mut pieces = Vec::with_capacity(found.len());
         let mut places = Vec::with_capacity(found.len());
         for shown in found {
@@ -406,7 +406,7 @@ impl Group {
         let missing = places.len();
         places.sort_unstable_by_key(|place| place.run.block);
         let is_background: bool = matches!(reader, Reader::Client(origin) if origin.is_background());
-        let reads = join_reads(&places, |block| shared.segments.segment_of(block));
+        let reads = join_reads(&places, |block| context.segments.segment_of(block));
         let gathering = Gathering {
             reader,
             bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
@@ -416,13 +416,13 @@ impl Group {
             failure: None,
         };
         if missing == 0 {
-            self.finish_read(shared, gathering);
+            self.finish_read(context, gathering);
             return 0;
         }
         self.reads.read_last += 1;
         let read = self.reads.read_last;
         if let Reader::Client(origin) = gathering.reader {
-            shared.read_begun(origin, gathering.bytes);
+            context.read_begun(origin, gathering.bytes);
         }
         self.reads.gathering.insert(read, gathering);
         let count = reads.len();
@@ -435,30 +435,30 @@ impl Group {
             #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB")]
             let length = ((blocks.end - blocks.start) * BLOCK_BYTES) as u32;
             if is_background {
-                shared.read_in_background(blocks.start * BLOCK_BYTES, length, purpose);
+                context.read_in_background(blocks.start * BLOCK_BYTES, length, purpose);
             } else {
-                shared.read_in_turn(blocks.start * BLOCK_BYTES, length, purpose);
+                context.read_in_turn(blocks.start * BLOCK_BYTES, length, purpose);
             }
         }
         count
     }
 
     /// Reads what is to be filled from the clone's base.
-    pub(super) fn gather_fill(&mut self, shared: &mut Shared, mut plan: FillPlan) {
+    pub(super) fn gather_fill(&mut self, context: &mut DiskContext, mut plan: FillPlan) {
         let found = std::mem::take(&mut plan.found);
-        self.gather(shared, Reader::Filling(plan), found);
+        self.gather(context, Reader::Filling(plan), found);
     }
 
     /// Reads data that a revert writes back. The result arrives in a later turn.
-    pub(super) fn gather_back(&mut self, shared: &mut Shared, write: WriteBack, found: Vec<Shown<'static>>) {
-        self.gather(shared, Reader::Reverting(write), found);
+    pub(super) fn gather_back(&mut self, context: &mut DiskContext, write: WriteBack, found: Vec<Shown<'static>>) {
+        self.gather(context, Reader::Reverting(write), found);
     }
 
     /// Pieces of a read have come from the disk, with what lies between them. What is lost of them is to be asked for, of the replicas of
     /// its volume.
     pub(crate) fn block_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         read: u64,
         places: Range<usize>,
         result: &Result<Bytes, DiskFault>,
@@ -479,9 +479,9 @@ impl Group {
             };
             let data = result.as_ref().ok().map(|data| slice_of(data, skipped, run.count));
             if let Some(data) = &data
-                && (blocks_match(data, crcs) || mutated!(shared.seeded, ReadUnchecked))
+                && (blocks_match(data, crcs) || mutated!(context.seeded, ReadUnchecked))
             {
-                self.gathered(shared, read, piece, Ok(ReadPiece::Data(data.clone())));
+                self.gathered(context, read, piece, Ok(ReadPiece::Data(data.clone())));
                 continue;
             }
             let loss = Loss {
@@ -498,7 +498,7 @@ impl Group {
     }
 
     /// A volume is gone from this disk: what is being read of it for this one may never come.
-    pub(crate) fn base_gone(&mut self, shared: &mut Shared, gone: GroupId) {
+    pub(crate) fn base_gone(&mut self, context: &mut DiskContext, gone: GroupId) {
         let mut waiting = Vec::new();
         for (read, gathering) in self.reads.gathering.iter() {
             for (piece, pending) in gathering.pieces.iter().enumerate() {
@@ -508,18 +508,24 @@ impl Group {
             }
         }
         for (read, piece) in waiting {
-            self.gathered(shared, read, piece, Err(GatewayResult::Retry));
+            self.gathered(context, read, piece, Err(GatewayResult::Retry));
         }
     }
 
     /// The repair of a piece has ended. A lost block fails a client's read. A clone or a revert writes its placeholder.
-    pub(crate) fn piece_repaired(&mut self, shared: &mut Shared, read: u64, piece: usize, outcome: RepairOutcome) {
+    pub(crate) fn piece_repaired(
+        &mut self,
+        context: &mut DiskContext,
+        read: u64,
+        piece: usize,
+        outcome: RepairOutcome,
+    ) {
         let gathering: Option<&mut Gathering> = self.reads.gathering.get_mut(read);
         let is_copy: bool = gathering.is_some_and(|gathering| !matches!(gathering.reader, Reader::Client(_)));
         let result = match outcome {
             RepairOutcome::Found(blocks) => Ok(ReadPiece::Repaired(blocks)),
             RepairOutcome::Unanswered => Err(GatewayResult::Retry),
-            RepairOutcome::Lost { blocks, .. } if is_copy && self.all_take_placeholders(shared) => {
+            RepairOutcome::Lost { blocks, .. } if is_copy && self.all_take_placeholders(context) => {
                 Ok(ReadPiece::Repaired(blocks))
             }
             RepairOutcome::Lost { at, .. } => {
@@ -527,10 +533,16 @@ impl Group {
                 Err(GatewayResult::Failed(BlockError::Io(reason)))
             }
         };
-        self.gathered(shared, read, piece, result);
+        self.gathered(context, read, piece, result);
     }
 
-    fn gathered(&mut self, shared: &mut Shared, read: u64, piece: usize, result: Result<ReadPiece, GatewayResult>) {
+    fn gathered(
+        &mut self,
+        context: &mut DiskContext,
+        read: u64,
+        piece: usize,
+        result: Result<ReadPiece, GatewayResult>,
+    ) {
         let Some(gathering) = self.reads.gathering.get_mut(read) else {
             return;
         };
@@ -551,13 +563,13 @@ impl Group {
             && let Some(done) = self.reads.gathering.remove(read)
         {
             if let Reader::Client(origin) = done.reader {
-                shared.read_ended(origin, done.bytes);
+                context.read_ended(origin, done.bytes);
             }
-            self.finish_read(shared, done);
+            self.finish_read(context, done);
         }
     }
 
-    fn finish_read(&mut self, shared: &mut Shared, done: Gathering) {
+    fn finish_read(&mut self, context: &mut DiskContext, done: Gathering) {
         let mut pieces: Vec<BlockPiece> = Vec::with_capacity(done.pieces.len());
         for piece in done.pieces {
             match piece {
@@ -570,10 +582,10 @@ impl Group {
         match done.reader {
             Reader::Client(origin) => {
                 let result = done.failure.unwrap_or(GatewayResult::Read(pieces));
-                shared.reply(self.spec.group, origin, result);
+                context.reply(self.spec.group, origin, result);
             }
-            Reader::Filling(plan) => self.fill_read(shared, &plan, &pieces, done.failure.as_ref()),
-            Reader::Reverting(write) => self.revert_read(shared, write, &pieces, done.failure.is_some()),
+            Reader::Filling(plan) => self.fill_read(context, &plan, &pieces, done.failure.as_ref()),
+            Reader::Reverting(write) => self.revert_read(context, write, &pieces, done.failure.is_some()),
         }
     }
 }

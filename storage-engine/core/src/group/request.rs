@@ -15,7 +15,7 @@ use super::early_ack::ClientWrite;
 use super::{Group, Proposal};
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply, term_of};
 use crate::mutation::mutated;
 
@@ -27,30 +27,30 @@ pub(crate) const PROBE: ReplicaId = ReplicaId(0);
 
 impl Group {
     /// Tells a gateway that knows the members of `revision` of newer ones.
-    pub(crate) fn tell_members(&self, shared: &mut Shared, origin: Origin, revision: LogIndex) {
+    pub(crate) fn tell_members(&self, context: &mut DiskContext, origin: Origin, revision: LogIndex) {
         if revision < self.membership.revision {
             let members = GatewayResult::Members {
                 revision: self.membership.revision,
                 voters: self.membership.voters.clone(),
             };
-            shared.reply(self.spec.group, origin.unasked(), members);
+            context.reply(self.spec.group, origin.unasked(), members);
         }
     }
 
     /// Serves a gateway's request.
-    pub(crate) fn request(&mut self, shared: &mut Shared, origin: Origin, op: GatewayOp) {
-        self.wake_for_request(shared, &op);
+    pub(crate) fn request(&mut self, context: &mut DiskContext, origin: Origin, op: GatewayOp) {
+        self.wake_for_request(context, &op);
         if let Err(error) = self.check_range(&op) {
             // Only a leader's word counts: the volume may have grown in a part of the log that is not applied here. Even a
             // leader may not have heard of that; its gateway asks again if it knows of a larger size.
             if matches!(error, BlockError::OutOfRange { .. }) && !self.is_leader() {
-                return self.refuse_not_leading(shared, origin);
+                return self.refuse_not_leading(context, origin);
             }
-            return shared.reply(self.spec.group, origin, GatewayResult::Failed(error));
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
         }
         match op {
             GatewayOp::Read { lba, blocks, snapshot } => {
-                self.query(shared, origin, Query::Blocks { lba, blocks, snapshot });
+                self.query(context, origin, Query::Blocks { lba, blocks, snapshot });
             }
             GatewayOp::Status {
                 lba,
@@ -64,14 +64,14 @@ impl Group {
                     extents_max,
                     snapshot,
                 };
-                self.query(shared, origin, query);
+                self.query(context, origin, query);
             }
             GatewayOp::Write {
                 epoch,
                 lba,
                 block_crcs,
                 payload,
-            } => self.write_or_delay(shared, origin, EntryHeader::Write { epoch, lba, block_crcs }, payload),
+            } => self.write_or_delay(context, origin, EntryHeader::Write { epoch, lba, block_crcs }, payload),
             GatewayOp::Zero {
                 epoch,
                 lba,
@@ -84,12 +84,12 @@ impl Group {
                     blocks,
                     allocate,
                 };
-                self.write(shared, origin, &header, Bytes::new());
+                self.write(context, origin, &header, Bytes::new());
             }
-            GatewayOp::ReadReservations => self.query(shared, origin, Query::Reservations),
+            GatewayOp::ReadReservations => self.query(context, origin, Query::Reservations),
             GatewayOp::WriteReservations { epoch, table } => {
                 self.write(
-                    shared,
+                    context,
                     origin,
                     &EntryHeader::Reservations { epoch, table },
                     Bytes::new(),
@@ -99,45 +99,45 @@ impl Group {
                 holder,
                 mode,
                 requester,
-            } => self.attach(shared, origin, holder, mode, requester),
-            GatewayOp::Detach { epoch } => self.detach(shared, origin, epoch),
-            GatewayOp::KeepAlive { epoch } => self.keep_alive(shared, origin, epoch),
-            GatewayOp::TransferLeader { to } => self.prefer(shared, origin, to),
+            } => self.attach(context, origin, holder, mode, requester),
+            GatewayOp::Detach { epoch } => self.detach(context, origin, epoch),
+            GatewayOp::KeepAlive { epoch } => self.keep_alive(context, origin, epoch),
+            GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
         }
     }
 
-    fn keep_alive(&mut self, shared: &Shared, origin: Origin, epoch: Epoch) {
+    fn keep_alive(&mut self, context: &DiskContext, origin: Origin, epoch: Epoch) {
         if self.is_leader() && epoch == self.epoch {
-            self.holder_heard = shared.now;
+            self.holder_heard = context.now;
             self.holder_at = Some(origin.unasked());
         }
     }
 
     /// Moves leadership to the replica of the node that uses the volume, or to one that a gateway reaches.
-    fn prefer(&mut self, shared: &mut Shared, origin: Origin, to: ReplicaId) {
+    fn prefer(&mut self, context: &mut DiskContext, origin: Origin, to: ReplicaId) {
         if !self.is_leader() {
             if to == self.replica {
-                self.ask_to_lead(shared, ReplicaId(0));
+                self.ask_to_lead(context, ReplicaId(0));
             }
-            return self.refuse_not_leading(shared, origin);
+            return self.refuse_not_leading(context, origin);
         }
-        if to == PROBE && self.is_quorum_congested(shared) {
+        if to == PROBE && self.is_quorum_congested(context) {
             // The gateway cannot see those links. One of an earlier release takes this answer like any other.
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         // Leadership follows the writer: a reader elsewhere does not pull it away from a live holder.
         let is_holder = self.member(to).is_some_and(|member| member.node == self.holder);
         let is_holder = is_holder || self.holder_at == Some(origin.unasked());
         // A gateway knows whether its own disk should lead, but not whether another one in its zone should.
         let is_own_disk: bool = matches!(origin, Origin::Peer(disk, _) if self.address(to) == Some(disk));
-        let is_able: bool = is_own_disk || self.would_lead(shared, to);
+        let is_able: bool = is_own_disk || self.would_lead(context, to);
         if is_able
-            && (is_holder || self.holder.is_nil() || !self.is_holder_alive(shared))
-            && !self.reach.is_pinned(shared.now)
+            && (is_holder || self.holder.is_nil() || !self.is_holder_alive(context))
+            && !self.reach.is_pinned(context.now)
         {
-            self.transfer(shared, to);
+            self.transfer(context, to);
         }
-        shared.reply(self.spec.group, origin, GatewayResult::Done);
+        context.reply(self.spec.group, origin, GatewayResult::Done);
     }
 
     fn check_range(&self, op: &GatewayOp) -> Result<(), BlockError> {
@@ -185,26 +185,26 @@ impl Group {
         Ok(())
     }
 
-    pub(super) fn write(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
+    pub(super) fn write(&mut self, context: &mut DiskContext, origin: Origin, header: &EntryHeader, payload: Bytes) {
         let epoch: Epoch = header.epoch().unwrap_or_default();
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
-        if epoch < self.epoch && !mutated!(shared.seeded, EpochUnchecked) {
+        if epoch < self.epoch && !mutated!(context.seeded, EpochUnchecked) {
             // Epochs only rise: it would be refused when applied.
             let error = BlockError::Fenced {
                 current: self.epoch.get(),
             };
-            return shared.reply(self.spec.group, origin, GatewayResult::Failed(error));
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
         }
-        if self.is_held(shared) && !mutated!(shared.seeded, HoldForgotten) {
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+        if self.is_held(context) && !mutated!(context.seeded, HoldForgotten) {
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         let blocks = u64::from(header.payload_blocks());
         if let EntryHeader::Write { lba, block_crcs, .. } = header {
-            match self.refuse_for_room(shared, *lba, blocks) {
+            match self.refuse_for_room(context, *lba, blocks) {
                 Ok(None) => {}
-                Ok(Some(refusal)) => return shared.reply(self.spec.group, origin, refusal),
+                Ok(Some(refusal)) => return context.reply(self.spec.group, origin, refusal),
                 Err(missing) => {
                     let again = GatewayOp::Write {
                         epoch,
@@ -213,54 +213,54 @@ impl Group {
                         payload,
                     };
                     let group = self.spec.group;
-                    return shared.postpone(Postponed::Request(origin, group, again), group, missing);
+                    return context.postpone(Postponed::Request(origin, group, again), group, missing);
                 }
             }
         }
-        if shared.is_log_full(self.spec.group) {
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+        if context.is_log_full(self.spec.group) {
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        if let Some(refusal) = self.refuse_zeros(shared, header) {
-            return shared.reply(self.spec.group, origin, refusal);
+        if let Some(refusal) = self.refuse_zeros(context, header) {
+            return context.reply(self.spec.group, origin, refusal);
         }
-        self.holder_heard = shared.now;
-        self.propose(shared, origin, header, payload);
+        self.holder_heard = context.now;
+        self.propose(context, origin, header, payload);
     }
 
     /// Whether this replica can take proposals now; if not, the origin is told.
-    pub(super) fn may_propose(&self, shared: &mut Shared, origin: Origin) -> bool {
+    pub(super) fn may_propose(&self, context: &mut DiskContext, origin: Origin) -> bool {
         if !self.is_leader() {
-            self.refuse_not_leading(shared, origin);
+            self.refuse_not_leading(context, origin);
             return false;
         }
-        if self.is_transferring() || shared.latency.are_writes_hung(shared.now) {
-            shared.reply(self.spec.group, origin, GatewayResult::Retry);
+        if self.is_transferring() || context.latency.are_writes_hung(context.now) {
+            context.reply(self.spec.group, origin, GatewayResult::Retry);
             return false;
         }
         true
     }
 
-    pub(super) fn propose(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
+    pub(super) fn propose(&mut self, context: &mut DiskContext, origin: Origin, header: &EntryHeader, payload: Bytes) {
         let bytes: u64 = payload.len() as u64;
-        if self.append(shared, header, payload) {
-            self.note_proposal(shared, origin, bytes, ClientWrite::of(header));
+        if self.append(context, header, payload) {
+            self.note_proposal(context, origin, bytes, ClientWrite::of(header));
         } else {
-            shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
     }
 
     /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
-    pub(super) fn append(&mut self, shared: &mut Shared, header: &EntryHeader, payload: Bytes) -> bool {
+    pub(super) fn append(&mut self, context: &mut DiskContext, header: &EntryHeader, payload: Bytes) -> bool {
         if let Err(error) = self.node.propose(Vec::new(), header.encode().into()) {
             tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
             return false;
         }
         if !payload.is_empty() {
             let entry: EntryId = self.last_proposed();
-            self.rooms
+            self.follower_space
                 .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
-            self.convergence.written(shared, payload.len() as u64);
-            self.stage(shared, entry, payload);
+            self.convergence.written(context, payload.len() as u64);
+            self.stage(context, entry, payload);
         }
         true
     }
@@ -268,7 +268,7 @@ impl Group {
     /// Remembers who waits for the entry that raft-rs has just appended.
     pub(super) fn note_proposal(
         &mut self,
-        shared: &Shared,
+        context: &DiskContext,
         origin: Origin,
         bytes: u64,
         write: Option<ClientWrite>,
@@ -280,7 +280,7 @@ impl Group {
             Proposal {
                 term: entry.term.get(),
                 origin,
-                since: shared.now,
+                since: context.now,
                 bytes,
                 write,
             },
@@ -296,26 +296,33 @@ impl Group {
         }
     }
 
-    fn attach(&mut self, shared: &mut Shared, origin: Origin, holder: NodeId, mode: AttachMode, requester: NodeId) {
-        if !self.may_propose(shared, origin) {
+    fn attach(
+        &mut self,
+        context: &mut DiskContext,
+        origin: Origin,
+        holder: NodeId,
+        mode: AttachMode,
+        requester: NodeId,
+    ) {
+        if !self.may_propose(context, origin) {
             return;
         }
         if !self.leads_with_all_applied() {
             // Only then is the holder that is known here the one that rules.
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        let refusal = self.refuse_attachment(shared, holder, mode, requester);
+        let refusal = self.refuse_attachment(context, holder, mode, requester);
         match refusal {
-            Some(error) => shared.reply(self.spec.group, origin, GatewayResult::Failed(error)),
+            Some(error) => context.reply(self.spec.group, origin, GatewayResult::Failed(error)),
             None => {
                 if mode != AttachMode::Resume && ClientId::of_holder(holder).is_some() {
-                    self.holder_heard = shared.now;
+                    self.holder_heard = context.now;
                 }
                 let header = EntryHeader::Attach {
                     epoch: self.epoch.next(),
                     holder,
                 };
-                self.propose(shared, origin, &header, Bytes::new());
+                self.propose(context, origin, &header, Bytes::new());
             }
         }
     }
@@ -324,7 +331,7 @@ impl Group {
     /// generation, alive or not, and never to an earlier one. What was granted already is granted again: its reply was lost.
     fn refuse_attachment(
         &self,
-        shared: &Shared,
+        context: &DiskContext,
         holder: NodeId,
         mode: AttachMode,
         requester: NodeId,
@@ -340,7 +347,7 @@ impl Group {
         };
         match mode {
             AttachMode::Force | AttachMode::Take
-                if self.revert().is_some() && !mutated!(shared.seeded, AttachesDuringRevert) =>
+                if self.revert().is_some() && !mutated!(context.seeded, AttachesDuringRevert) =>
             {
                 Some(BlockError::Busy {
                     holder: self.holder.to_string(),
@@ -352,86 +359,86 @@ impl Group {
             }),
             AttachMode::Force => None,
             _ if is_own || gives_way => None,
-            AttachMode::Resume => (!mutated!(shared.seeded, ResumesAfterTheft)).then_some(fenced),
+            AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
             AttachMode::Take if is_outdated => Some(fenced),
-            AttachMode::Take if !self.holder.is_nil() && self.is_holder_alive(shared) => Some(BlockError::Busy {
+            AttachMode::Take if !self.holder.is_nil() && self.is_holder_alive(context) => Some(BlockError::Busy {
                 holder: self.holder.to_string(),
             }),
             AttachMode::Take => None,
         }
     }
 
-    fn is_holder_alive(&self, shared: &Shared) -> bool {
+    fn is_holder_alive(&self, context: &DiskContext) -> bool {
         let disk: DiskId = match self.holder_at {
             Some(Origin::Peer(disk, _)) => disk,
-            _ => shared.config.disk,
+            _ => context.config.disk,
         };
         // Only the catalogue ends a shared attachment, which may have no connection for days.
         term_of(self.holder).is_some()
-            || !shared.is_overdue(disk, self.holder_heard, shared.config.timing.holder_timeout)
+            || !context.is_overdue(disk, self.holder_heard, context.config.timing.holder_timeout)
     }
 
-    fn detach(&mut self, shared: &mut Shared, origin: Origin, epoch: Epoch) {
-        if !self.may_propose(shared, origin) {
+    fn detach(&mut self, context: &mut DiskContext, origin: Origin, epoch: Epoch) {
+        if !self.may_propose(context, origin) {
             return;
         }
         if epoch != self.epoch || is_rewriting(self.holder) {
             // Another attachment rules by now: there is nothing to give back.
-            return shared.reply(self.spec.group, origin, GatewayResult::Done);
+            return context.reply(self.spec.group, origin, GatewayResult::Done);
         }
         let header = EntryHeader::Attach {
             epoch: epoch.next(),
             holder: NodeId::NIL,
         };
-        self.propose(shared, origin, &header, Bytes::new());
+        self.propose(context, origin, &header, Bytes::new());
     }
 
     /// Makes the volume larger. Requests are held to what is *applied*: an entry for a block beyond the old end follows the
     /// entry that moved the end in every log that holds it, so that no replica can meet it first.
-    pub(crate) fn resize(&mut self, shared: &mut Shared, id: CommandId, size_blocks: u64) {
+    pub(crate) fn resize(&mut self, context: &mut DiskContext, id: CommandId, size_blocks: u64) {
         let origin = Origin::Command(id);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         let present = self.map.size_blocks();
         if self.is_external() || size_blocks > LBA_END_MAX {
             let reason = format!("a volume has 1 to 2^51 blocks, and the meta group none: {size_blocks} is no size");
-            return shared.end_command(id, Err(CommandError::Refused(reason)));
+            return context.end_command(id, Err(CommandError::Refused(reason)));
         }
         if size_blocks <= present {
-            return shared.end_command(id, Ok(CommandReply::Done));
+            return context.end_command(id, Ok(CommandReply::Done));
         }
-        self.propose(shared, origin, &EntryHeader::Resize { size_blocks }, Bytes::new());
+        self.propose(context, origin, &EntryHeader::Resize { size_blocks }, Bytes::new());
     }
 
     /// Commits a command of the external state machine.
-    pub(crate) fn propose_command(&mut self, shared: &mut Shared, origin: Origin, data: &Bytes) {
-        if !self.may_propose(shared, origin) {
+    pub(crate) fn propose_command(&mut self, context: &mut DiskContext, origin: Origin, data: &Bytes) {
+        if !self.may_propose(context, origin) {
             return;
         }
         let length_max = (ENTRY_BLOCKS_MAX * BLOCK_SIZE) as usize;
         if data.is_empty() || data.len() > length_max {
             let error = BlockError::Invalid("a command has from 1 byte to 1 MiB");
-            return shared.reply(self.spec.group, origin, GatewayResult::Failed(error));
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
         }
         let padded_length = data.len().next_multiple_of(BLOCK_SIZE as usize);
         let mut padded = BytesMut::with_capacity(padded_length);
         padded.extend_from_slice(data);
         padded.resize(padded_length, 0);
         let needed = padded_length as u64 / BLOCK_BYTES;
-        if !self.all_have(shared, |room| room.free_blocks >= needed) {
-            return shared.reply(self.spec.group, origin, GatewayResult::Failed(BlockError::NoSpace));
+        if !self.all_have(context, |room| room.free_blocks >= needed) {
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(BlockError::NoSpace));
         }
         #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB, checked above")]
         let header = EntryHeader::Command {
             length: data.len() as u32,
             block_crcs: block_crcs(&padded),
         };
-        self.propose(shared, origin, &header, padded.freeze());
+        self.propose(context, origin, &header, padded.freeze());
     }
 
     /// Replies when everything committed before has been handed to the external state machine.
-    pub(crate) fn barrier(&mut self, shared: &mut Shared, origin: Origin) {
-        self.query(shared, origin, Query::Barrier);
+    pub(crate) fn barrier(&mut self, context: &mut DiskContext, origin: Origin) {
+        self.query(context, origin, Query::Barrier);
     }
 }

@@ -36,7 +36,7 @@ use super::Group;
 use super::members::header_of;
 use crate::disk::base::{Shown, ShownContent};
 use crate::disk::postponed::Postponed;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CHUNK_BLOCKS, Command, CommandError, CommandId, CommandReply, RestoreStep, Supplied};
 use crate::map::{MapRun, Missing};
 use crate::time::Timestamp;
@@ -85,14 +85,14 @@ impl Demand {
 
 impl Group {
     /// Serves a worker. Of a volume that is whole all steps are done at once.
-    pub(crate) fn restore(&mut self, shared: &mut Shared, id: CommandId, step: RestoreStep) {
+    pub(crate) fn restore(&mut self, context: &mut DiskContext, id: CommandId, step: RestoreStep) {
         let (origin, group) = (Origin::Command(id), self.spec.group);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         let is_for_standby: bool = matches!(step, RestoreStep::MarkLost { standby: Some(_), .. });
         if !is_for_standby && !self.map.base().is_some_and(Base::is_backup) {
-            return shared.reply(group, origin, GatewayResult::Done);
+            return context.reply(group, origin, GatewayResult::Done);
         }
         let answer: Result<Option<GatewayResult>, Missing> = match &step {
             RestoreStep::Wanted => {
@@ -103,34 +103,34 @@ impl Group {
                 };
                 let wanted: Vec<u64> = self.demand.wanted.iter().copied().filter(is_missing).collect();
                 self.demand.wanted.clear();
-                return shared.end_command(id, Ok(CommandReply::Wanted(wanted)));
+                return context.end_command(id, Ok(CommandReply::Wanted(wanted)));
             }
             RestoreStep::Lost(chunk) => {
-                self.demand.lost.retain(|_, until| shared.now < *until);
-                self.demand.lost.insert(*chunk, shared.now.after(LOST_TIME));
+                self.demand.lost.retain(|_, until| context.now < *until);
+                self.demand.lost.insert(*chunk, context.now.after(LOST_TIME));
                 Ok(Some(GatewayResult::Done))
             }
             RestoreStep::Complete { generation, .. } if *generation != self.membership.generation() => {
                 let reason: String = format!("group {group} was salvaged during its restore");
-                return shared.end_command(id, Err(CommandError::Refused(reason)));
+                return context.end_command(id, Err(CommandError::Refused(reason)));
             }
-            RestoreStep::Complete { below, .. } => Ok(self.complete(shared, origin, *below)),
-            RestoreStep::Supply(pieces) => self.supply(shared, origin, pieces, block_crcs),
-            RestoreStep::MarkLost { .. } if !self.all_take_placeholders(shared) => {
+            RestoreStep::Complete { below, .. } => Ok(self.complete(context, origin, *below)),
+            RestoreStep::Supply(pieces) => self.supply(context, origin, pieces, block_crcs),
+            RestoreStep::MarkLost { .. } if !self.all_take_placeholders(context) => {
                 let reason: String = format!("a replica of group {group} is of a release that stores no lost blocks");
-                return shared.end_command(id, Err(CommandError::Refused(reason)));
+                return context.end_command(id, Err(CommandError::Refused(reason)));
             }
-            RestoreStep::MarkLost { blocks, standby } => self.mark_lost(shared, origin, blocks, *standby),
+            RestoreStep::MarkLost { blocks, standby } => self.mark_lost(context, origin, blocks, *standby),
         };
         match answer {
             Ok(None) => {}
-            Ok(Some(result)) => shared.reply(group, origin, result),
-            Err(evicted) => shared.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
+            Ok(Some(result)) => context.reply(group, origin, result),
+            Err(evicted) => context.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
         }
     }
 
     /// The answer, unless it comes with an entry.
-    fn complete(&mut self, shared: &mut Shared, origin: Origin, below: Lba) -> Option<GatewayResult> {
+    fn complete(&mut self, context: &mut DiskContext, origin: Origin, below: Lba) -> Option<GatewayResult> {
         let left: Range<u64> = self.map.base_range();
         let skip @ 1.. = below.0.min(left.end).saturating_sub(left.start) else {
             return Some(GatewayResult::Done);
@@ -140,14 +140,14 @@ impl Group {
             skip,
             block_crcs: Vec::new(),
         };
-        self.propose(shared, origin, &header, Bytes::new());
+        self.propose(context, origin, &header, Bytes::new());
         None
     }
 
     /// Writes placeholders. A standby's are writes of its holder, and are fenced with it.
     fn mark_lost(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         origin: Origin,
         blocks: &Range<u64>,
         standby: Option<NodeId>,
@@ -165,13 +165,13 @@ impl Group {
         };
         let crcs: Checksums = |data| vec![CRC_UNKNOWN; data.len() / BLOCK_SIZE as usize];
         match standby {
-            None => self.supply(shared, origin, &[piece], crcs),
+            None => self.supply(context, origin, &[piece], crcs),
             Some(_) if !self.leads_with_all_applied() => Ok(Some(GatewayResult::Retry)),
             Some(holder) if holder != self.holder => Ok(Some(GatewayResult::Failed(BlockError::Fenced {
                 current: self.epoch.get(),
             }))),
             Some(_) => {
-                self.write(shared, origin, &self.header_for(&piece, crcs), piece.data);
+                self.write(context, origin, &self.header_for(&piece, crcs), piece.data);
                 Ok(None)
             }
         }
@@ -195,7 +195,7 @@ impl Group {
     /// The answer, unless it comes with the last entry.
     fn supply(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         origin: Origin,
         pieces: &[Supplied],
         crcs: Checksums,
@@ -215,24 +215,24 @@ impl Group {
                 .flat_map(|piece| self.missing(&piece.blocks).into_iter().map(|blocks| piece.part(blocks)))
                 .collect()
         })?;
-        if !self.leads_with_all_applied() || self.is_about_to_change(&needed) || shared.is_log_full(self.spec.group) {
+        if !self.leads_with_all_applied() || self.is_about_to_change(&needed) || context.is_log_full(self.spec.group) {
             return Ok(Some(GatewayResult::Retry));
         }
         let blocks: u64 = needed.iter().map(|piece| piece.data.len() as u64 / BLOCK_BYTES).sum();
         let Some(last) = needed.pop() else {
             return Ok(Some(GatewayResult::Done));
         };
-        if !self.all_have(shared, |room| room.room_blocks >= blocks) {
+        if !self.all_have(context, |room| room.room_blocks >= blocks) {
             return Ok(Some(GatewayResult::Failed(BlockError::NoSpace)));
         }
-        if !self.claim_free(shared, blocks)
+        if !self.claim_free(context, blocks)
             || !needed
                 .into_iter()
-                .all(|piece| self.append(shared, &self.header_for(&piece, crcs), piece.data))
+                .all(|piece| self.append(context, &self.header_for(&piece, crcs), piece.data))
         {
             return Ok(Some(GatewayResult::Retry));
         }
-        self.propose(shared, origin, &self.header_for(&last, crcs), last.data);
+        self.propose(context, origin, &self.header_for(&last, crcs), last.data);
         Ok(None)
     }
 

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use raft::ProgressState;
 
 use super::Group;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::mutation::mutated;
 
 /// Consecutive ranges of entries, with the bytes of the first ones, which count against the budget.
@@ -31,16 +31,16 @@ impl Group {
     }
 
     /// These entries have become durable.
-    pub(super) fn release_or_retain(&mut self, shared: &mut Shared, entries: RangeInclusive<u64>) {
+    pub(super) fn release_or_retain(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
         if (self.followers.retained.is_empty() && !self.is_awaited(&entries))
-            || mutated!(shared.seeded, PayloadNotRetained)
+            || mutated!(context.seeded, PayloadNotRetained)
         {
             return self.node.mut_store().release_payload(entries);
         }
         self.followers.retained.push_back((entries, None));
     }
 
-    fn charge_retained(&mut self, shared: &mut Shared) {
+    fn charge_retained(&mut self, context: &mut DiskContext) {
         let charged: usize = self.followers.retained.partition_point(|(_, bytes)| bytes.is_some());
         for (entries, charge) in self.followers.retained.range_mut(charged..) {
             if self
@@ -51,33 +51,33 @@ impl Group {
                 return;
             }
             let kept = entries.clone().filter_map(|index| self.node.store().get(index));
-            shared.retained_bytes += *charge.insert(kept.map(|entry| entry.payload.len()).sum());
+            context.retained_bytes += *charge.insert(kept.map(|entry| entry.payload.len()).sum());
         }
     }
 
     /// Releases what was sent, or exceeds the budget.
     #[inline]
-    pub(super) fn release_retained(&mut self, shared: &mut Shared) {
+    pub(super) fn release_retained(&mut self, context: &mut DiskContext) {
         if self.followers.retained.is_empty() {
             return;
         }
-        self.charge_retained(shared);
+        self.charge_retained(context);
         while let Some((entries, charge)) = self.followers.retained.front() {
             let is_affordable: bool =
-                charge.is_none() || shared.retained_bytes <= shared.config.limits.receive_bytes_max / BUDGET_PART;
+                charge.is_none() || context.retained_bytes <= context.config.limits.receive_bytes_max / BUDGET_PART;
             if is_affordable && self.is_awaited(entries) {
                 return;
             }
-            self.release_oldest_retained(shared);
+            self.release_oldest_retained(context);
         }
     }
 
     /// Returns whether there was any.
-    pub(super) fn release_oldest_retained(&mut self, shared: &mut Shared) -> bool {
+    pub(super) fn release_oldest_retained(&mut self, context: &mut DiskContext) -> bool {
         let Some((entries, bytes)) = self.followers.retained.pop_front() else {
             return false;
         };
-        shared.retained_bytes -= bytes.unwrap_or(0);
+        context.retained_bytes -= bytes.unwrap_or(0);
         self.node.mut_store().release_payload(entries);
         true
     }

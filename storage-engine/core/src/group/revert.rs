@@ -17,7 +17,7 @@ use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
 use cairn_format::peer::{BlockPiece, GatewayResult};
 
 use super::{Group, flatten};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::base::{self, Shown, ShownContent};
 use crate::disk::pager::Unseen;
 use crate::event::HistoryStatus;
@@ -94,18 +94,18 @@ impl Group {
         }
     }
 
-    pub(crate) fn is_to_revert(&self, shared: &Shared) -> bool {
+    pub(crate) fn is_to_revert(&self, context: &DiskContext) -> bool {
         self.revert().is_some()
             && self.leads_with_all_applied()
             && !self.is_transferring()
-            && !shared.draining
+            && !context.draining
             && self
                 .progress()
-                .is_none_or(|state| !state.is_ending && shared.now >= state.not_before)
+                .is_none_or(|state| !state.is_ending && context.now >= state.not_before)
     }
 
     /// Proposes what was read, and reads more. Returns `false` if it waits for leaves.
-    pub(crate) fn revert_step(&mut self, shared: &mut Shared) -> bool {
+    pub(crate) fn revert_step(&mut self, context: &mut DiskContext) -> bool {
         let resumed: Option<Box<Reverting>> = self
             .history
             .reverting
@@ -114,7 +114,7 @@ impl Group {
         let mut state: Box<Reverting> = resumed.unwrap_or_else(|| {
             let is_successor = |revert: Revert| !self.node.raft.raft_log.match_term(revert.begun.get(), self.term());
             let skips: bool =
-                mutated!(shared.seeded, RevertSkipsAfterFailover) && self.revert().is_some_and(is_successor);
+                mutated!(context.seeded, RevertSkipsAfterFailover) && self.revert().is_some_and(is_successor);
             Box::new(Reverting {
                 attempt: self.attempt(),
                 next: u64::from(skips) * self.map.size_blocks() / 2,
@@ -122,11 +122,11 @@ impl Group {
             })
         });
         let result: Result<(), Missing> = self
-            .propose_ready(shared, &mut state)
-            .and_then(|()| self.read_more(shared, &mut state));
+            .propose_ready(context, &mut state)
+            .and_then(|()| self.read_more(context, &mut state));
         if state.next == self.map.size_blocks() && state.reading == 0 && state.ready.is_empty() {
             state.is_ending = self.append(
-                shared,
+                context,
                 &EntryHeader::Attach {
                     epoch: self.epoch.next(),
                     holder: NodeId::NIL,
@@ -136,27 +136,27 @@ impl Group {
         }
         self.history.reverting = Some(state);
         result
-            .map_err(|missing| shared.load(self.spec.group, &self.map, missing))
+            .map_err(|missing| context.load(self.spec.group, &self.map, missing))
             .is_ok()
     }
 
-    fn propose_ready(&mut self, shared: &mut Shared, state: &mut Reverting) -> Result<(), Missing> {
+    fn propose_ready(&mut self, context: &mut DiskContext, state: &mut Reverting) -> Result<(), Missing> {
         state.proposed.retain(|(index, _)| *index > self.applied);
         let mut unapplied: u64 = state.proposed.iter().map(|(_, blocks)| blocks).sum();
         while let Some((header, payload)) = state.ready.front()
             && state.proposed.len() < ENTRIES_MAX
             && unapplied < BLOCKS_MAX
-            && !shared.is_log_full(self.spec.group)
+            && !context.is_log_full(self.spec.group)
         {
             let blocks: u64 = header.payload_blocks().into();
             let refusal: Option<GatewayResult> = match header {
-                EntryHeader::Write { lba, .. } => self.refuse_for_room(shared, *lba, blocks)?,
-                _ => self.refuse_zeros(shared, header),
+                EntryHeader::Write { lba, .. } => self.refuse_for_room(context, *lba, blocks)?,
+                _ => self.refuse_zeros(context, header),
             };
             if refusal == Some(GatewayResult::Failed(BlockError::NoSpace)) {
-                (state.obstacle, state.not_before) = (Some("a disk of the volume is full"), shared.now.after(PAUSE));
+                (state.obstacle, state.not_before) = (Some("a disk of the volume is full"), context.now.after(PAUSE));
             }
-            if refusal.is_some() || !self.append(shared, header, payload.clone()) {
+            if refusal.is_some() || !self.append(context, header, payload.clone()) {
                 break;
             }
             state.ready.pop_front();
@@ -171,7 +171,7 @@ impl Group {
         Some((revert, self.map.snapshot(self.map.snapshot_at(revert.target)?)?))
     }
 
-    fn read_more(&mut self, shared: &mut Shared, state: &mut Reverting) -> Result<(), Missing> {
+    fn read_more(&mut self, context: &mut DiskContext, state: &mut Reverting) -> Result<(), Missing> {
         if state.reading + state.ready.len() > ENTRIES_MAX / 2 || state.blocks >= BLOCKS_MAX {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl Group {
         }
         state.next = end;
         for row in found {
-            self.write_back(shared, state, row);
+            self.write_back(context, state, row);
         }
         Ok(())
     }
@@ -216,7 +216,7 @@ impl Group {
     }
 
     /// A row of a difference is all data or all zeros.
-    fn write_back(&mut self, shared: &mut Shared, state: &mut Reverting, row: Vec<Shown<'static>>) {
+    fn write_back(&mut self, context: &mut DiskContext, state: &mut Reverting, row: Vec<Shown<'static>>) {
         let mut crcs: Vec<u32> = Vec::new();
         for shown in &row {
             match &shown.content {
@@ -244,7 +244,7 @@ impl Group {
             state.reading += 1;
             state.blocks += crcs.len() as u64;
             self.gather_back(
-                shared,
+                context,
                 WriteBack {
                     attempt: state.attempt,
                     lba: row[0].lba,
@@ -258,7 +258,7 @@ impl Group {
     /// Blocks of the target have been read.
     pub(super) fn revert_read(
         &mut self,
-        shared: &Shared,
+        context: &DiskContext,
         WriteBack { attempt, lba, crcs }: WriteBack,
         pieces: &[BlockPiece],
         has_failed: bool,
@@ -269,7 +269,7 @@ impl Group {
         state.reading -= 1;
         if has_failed {
             state.blocks -= crcs.len() as u64;
-            (state.next, state.not_before) = (state.next.min(lba.0), shared.now.after(PAUSE));
+            (state.next, state.not_before) = (state.next.min(lba.0), context.now.after(PAUSE));
             state.obstacle = Some("no replica can read a block of the snapshot");
         } else {
             state.ready.push_back((

@@ -25,7 +25,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
 use super::members::raft_entry;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::postponed::Postponed;
 use crate::event::{Command, CommandError, CommandId, CommandReply};
 use crate::mutation::mutated;
@@ -35,40 +35,40 @@ const NOBODY: ReplicaId = ReplicaId(u64::MAX);
 
 impl Group {
     /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
-    pub(super) fn salvage(&mut self, shared: &mut Shared, id: CommandId, mut salvage: Salvage) {
+    pub(super) fn salvage(&mut self, context: &mut DiskContext, id: CommandId, mut salvage: Salvage) {
         self.salvage_waiting.take_if(|waiting| *waiting == id);
         if let Some(reason) = self.refuse_salvage(&salvage) {
-            return shared.end_command(id, Err(CommandError::Refused(reason)));
+            return context.end_command(id, Err(CommandError::Refused(reason)));
         }
         self.carrying.is_fenced = false;
         if self.membership.generation() == salvage.generation {
-            return shared.end_command(id, Ok(CommandReply::Done));
+            return context.end_command(id, Ok(CommandReply::Done));
         }
         if self.map.transfer().is_some() {
             // Rolled back first, so that a start never has to do all of that before it can apply the entry.
-            self.abandon_transfer(shared);
+            self.abandon_transfer(context);
             if *self.salvage_waiting.get_or_insert(id) != id {
                 let reason: String = format!(
                     "replica {} is rolling an unfinished rebuild back: ask again",
                     self.replica
                 );
-                return shared.end_command(id, Err(CommandError::Refused(reason)));
+                return context.end_command(id, Err(CommandError::Refused(reason)));
             }
             let (group, change): (GroupId, MemberChange) = (self.spec.group, MemberChange::Salvage(salvage));
-            return shared.postpone(
+            return context.postpone(
                 Postponed::Command(id, Command::ChangeMembers { group, change }),
                 group,
                 Vec::new(),
             );
         }
         let log = &self.node.raft.raft_log;
-        let last: u64 = if mutated!(shared.seeded, SalvageDropsTail) {
+        let last: u64 = if mutated!(context.seeded, SalvageDropsTail) {
             log.committed
         } else {
             log.last_index()
         };
         let (last_term, term): (u64, u64) = (log.term(last).unwrap_or_default(), self.term() + 1);
-        if mutated!(shared.seeded, SalvageHearsStrangers) {
+        if mutated!(context.seeded, SalvageHearsStrangers) {
             salvage.replica_last = self.replica;
         }
         let change: MemberChange = MemberChange::Salvage(salvage);
@@ -103,11 +103,11 @@ impl Group {
     }
 
     /// The entry is applied: the survivor leads.
-    pub(super) fn finish_salvage(&mut self, shared: &mut Shared) {
+    pub(super) fn finish_salvage(&mut self, context: &mut DiskContext) {
         let is_applied: bool = self.applied == self.node.raft.raft_log.last_index();
         if let Some(id) = self.salvaging.take_if(|_| is_applied) {
             self.campaign();
-            shared.end_command(id, Ok(CommandReply::Done));
+            context.end_command(id, Ok(CommandReply::Done));
         }
     }
 }

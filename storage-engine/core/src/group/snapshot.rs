@@ -25,7 +25,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply};
 
 /// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
@@ -40,22 +40,22 @@ pub(super) const SPENT: BlockError =
 
 impl Group {
     /// Makes a snapshot; replies with the index that made it.
-    pub(crate) fn create_snapshot(&mut self, shared: &mut Shared, id: CommandId, snapshot: SnapshotId) {
+    pub(crate) fn create_snapshot(&mut self, context: &mut DiskContext, id: CommandId, snapshot: SnapshotId) {
         let origin = Origin::Command(id);
         if let Some(problem) = self.refuse_snapshot(snapshot) {
-            return shared.end_command(id, Err(CommandError::Refused(problem)));
+            return context.end_command(id, Err(CommandError::Refused(problem)));
         }
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         if let Some(at) = self.map.snapshot(snapshot).and_then(|view| view.at()) {
-            return reply(shared, self.spec.group, origin, at);
+            return reply(context, self.spec.group, origin, at);
         }
         if self.map.is_spent(snapshot) {
-            return shared.reply(self.spec.group, origin, GatewayResult::Failed(SPENT));
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(SPENT));
         }
         let header = EntryHeader::SnapshotCreate { snapshot };
-        self.propose_after_revert(shared, id, &header);
+        self.propose_after_revert(context, id, &header);
     }
 
     pub(super) fn refuse_snapshot(&self, snapshot: SnapshotId) -> Option<String> {
@@ -71,26 +71,26 @@ impl Group {
     }
 
     /// Deletes a snapshot; gone already is gone.
-    pub(crate) fn delete_snapshot(&mut self, shared: &mut Shared, id: CommandId, snapshot: SnapshotId) {
+    pub(crate) fn delete_snapshot(&mut self, context: &mut DiskContext, id: CommandId, snapshot: SnapshotId) {
         let origin = Origin::Command(id);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         if self.leads_with_all_applied() && self.map.snapshot(snapshot).is_none() && self.map.is_spent(snapshot) {
-            return shared.end_command(id, Ok(CommandReply::Done));
+            return context.end_command(id, Ok(CommandReply::Done));
         }
         let header = EntryHeader::SnapshotDelete { snapshot };
-        self.propose_after_revert(shared, id, &header);
+        self.propose_after_revert(context, id, &header);
     }
 
-    fn propose_after_revert(&mut self, shared: &mut Shared, id: CommandId, header: &EntryHeader) {
+    fn propose_after_revert(&mut self, context: &mut DiskContext, id: CommandId, header: &EntryHeader) {
         if super::history::must_wait(header, &self.map, self.holder) {
-            return shared.end_command(
+            return context.end_command(
                 id,
                 Err(CommandError::Refused("the volume is being reverted".to_owned())),
             );
         }
-        self.propose(shared, Origin::Command(id), header, bytes::Bytes::new());
+        self.propose(context, Origin::Command(id), header, bytes::Bytes::new());
     }
 
     /// Whether a deleted snapshot is still to be merged away, or a transfer has a step to take.
@@ -99,32 +99,32 @@ impl Group {
     }
 
     /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
-    pub(crate) fn merge_step(&mut self, shared: &mut Shared, slots_max: u64) -> Option<bool> {
+    pub(crate) fn merge_step(&mut self, context: &mut DiskContext, slots_max: u64) -> Option<bool> {
         if self.map.is_merging() {
-            shared.ledger.merged = Some(shared.now);
+            context.ledger.merged = Some(context.now);
         }
         // With too many dirty leaves, a checkpoint comes first.
-        if shared.pager.holds_back() {
+        if context.pager.holds_back() {
             return Some(true);
         }
         if self.has_transfer_step() {
-            return self.transfer_step(shared, slots_max).then(|| self.is_merging());
+            return self.transfer_step(context, slots_max).then(|| self.is_merging());
         }
         let missing = self.map.evicted_for_merge(slots_max);
         if !missing.is_empty() {
-            shared.load(self.spec.group, &self.map, missing);
+            context.load(self.spec.group, &self.map, missing);
             return None;
         }
         let has_more = self.map.merge_step(slots_max);
-        self.account(shared);
+        self.account(context);
         Some(has_more)
     }
 }
 
 /// The snapshot is there, made by the entry at `at`.
-pub(super) fn reply(shared: &mut Shared, group: GroupId, origin: Origin, at: LogIndex) {
+pub(super) fn reply(context: &mut DiskContext, group: GroupId, origin: Origin, at: LogIndex) {
     match origin {
-        Origin::Command(id) => shared.end_command(id, Ok(CommandReply::Committed(at))),
-        origin => shared.reply(group, origin, GatewayResult::Done),
+        Origin::Command(id) => context.end_command(id, Ok(CommandReply::Committed(at))),
+        origin => context.reply(group, origin, GatewayResult::Done),
     }
 }

@@ -4,13 +4,13 @@ use cairn_api::ids::{LogIndex, Term};
 use raft::StateRole;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{GroupStatus, Member, Role};
 use crate::in_flight::Load;
 
 impl Group {
     /// The state of the replica, for people.
-    pub(crate) fn status(&self, shared: &Shared) -> GroupStatus {
+    pub(crate) fn status(&self, context: &DiskContext) -> GroupStatus {
         let others = self.membership.all().filter(|member| member.replica != self.replica);
         let matched = |member: &Member| (member.replica, LogIndex(self.matched(member.replica)));
         GroupStatus {
@@ -38,17 +38,17 @@ impl Group {
             space: self.map.space(),
             snapshots: self.named_snapshots(),
             history: self.history_status(),
-            damage: shared.repairs.counts(self.spec.group),
-            lost: shared.repairs.lost.shown(self.spec.group),
+            damage: context.repairs.counts(self.spec.group),
+            lost: context.repairs.lost.shown(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
             catch_up: self.transfer_status(),
             lacking_blocks: self.lacking_blocks(),
-            is_disk_busy: shared.throttle.are_volumes_used(shared.now),
-            behind: self.staying_behind(shared.now),
-            backlogs: self.backlogs(shared),
-            is_slowing_writes: self.convergence.is_slowing(shared.now),
-            silent: self.silent(shared),
+            is_disk_busy: context.throttle.are_volumes_used(context.now),
+            behind: self.staying_behind(context.now),
+            backlogs: self.backlogs(context),
+            is_slowing_writes: self.convergence.is_slowing(context.now),
+            silent: self.silent(context),
             matched: if self.is_leader() {
                 others.map(matched).collect()
             } else {

@@ -435,7 +435,7 @@ pub(super) fn conf_state(members: &Membership) -> ConfState {
     conf_state
 }
 
-/// raft-rs's form of a state. It refuses one that does not name its receiver, as a cut may not ([`super::cut`]).
+/// raft-rs's form of a state. It refuses one that does not name its receiver, as a cut may not ([`super::compaction`]).
 pub(super) fn snapshot_for(state: &VolumeState, receiver: ReplicaId) -> Snapshot {
     let mut members: ConfState = conf_state(&membership_of(state));
     if !state.has_member(receiver) {

@@ -11,7 +11,7 @@ use cairn_api::ids::ReplicaId;
 use cairn_format::member::MemberChange;
 
 use super::Group;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId};
 
 /// What is to follow a promotion.
@@ -23,18 +23,24 @@ pub(super) struct Swap {
 
 impl Group {
     /// Begins a swap, or makes what is left of one.
-    pub(crate) fn swap_member(&mut self, shared: &mut Shared, id: CommandId, promote: ReplicaId, remove: ReplicaId) {
-        if !self.may_propose(shared, Origin::Command(id)) {
+    pub(crate) fn swap_member(
+        &mut self,
+        context: &mut DiskContext,
+        id: CommandId,
+        promote: ReplicaId,
+        remove: ReplicaId,
+    ) {
+        if !self.may_propose(context, Origin::Command(id)) {
             return;
         }
-        if let Err(reason) = self.check_swap(shared, promote, remove) {
-            return shared.end_command(id, Err(CommandError::Refused(reason)));
+        if let Err(reason) = self.check_swap(context, promote, remove) {
+            return context.end_command(id, Err(CommandError::Refused(reason)));
         }
         if self.membership.is_voter(promote) {
-            return self.change_members(shared, id, &MemberChange::Remove(remove));
+            return self.change_members(context, id, &MemberChange::Remove(remove));
         }
         let before: usize = self.proposals.len();
-        self.change_members(shared, id, &MemberChange::Promote(promote));
+        self.change_members(context, id, &MemberChange::Promote(promote));
         if self.proposals.len() > before {
             self.swap = Some(Swap {
                 id,
@@ -45,7 +51,7 @@ impl Group {
     }
 
     /// Whether the removal could follow.
-    fn check_swap(&mut self, shared: &mut Shared, promote: ReplicaId, remove: ReplicaId) -> Result<(), String> {
+    fn check_swap(&mut self, context: &mut DiskContext, promote: ReplicaId, remove: ReplicaId) -> Result<(), String> {
         if promote == remove {
             return Err(format!("replica {promote} cannot take its own place"));
         }
@@ -57,8 +63,8 @@ impl Group {
             return Ok(());
         }
         self.membership.check(&MemberChange::Promote(promote))?;
-        self.check_caught_up(shared, promote)?;
-        Err(self.hand_over(shared))
+        self.check_caught_up(context, promote)?;
+        Err(self.hand_over(context))
     }
 
     /// A proposal is applied; whether it is the promotion of a swap, which is not answered yet.
@@ -71,9 +77,9 @@ impl Group {
     }
 
     /// Proposes the removal, once raft-rs knows that the promotion is applied.
-    pub(super) fn continue_swap(&mut self, shared: &mut Shared) {
+    pub(super) fn continue_swap(&mut self, context: &mut DiskContext) {
         if let Some(Swap { id, remove, .. }) = self.swap.take_if(|swap| swap.is_promoted) {
-            self.change_members(shared, id, &MemberChange::Remove(remove));
+            self.change_members(context, id, &MemberChange::Remove(remove));
         }
     }
 }

@@ -9,7 +9,7 @@ use raft::eraftpb::HardState;
 
 use super::storage::{GroupLog, Location, LogEntry};
 use super::{BASE, BASE_ENTRY, Group, Recovered};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::GroupSpec;
 use crate::map::{BaseState, BlockMap, DiskRun};
 use crate::membership::Membership;
@@ -125,42 +125,42 @@ impl Group {
     }
 
     /// The payload of kept entries is no longer the log's, up to here: it is counted like that of a map.
-    pub(crate) fn count_kept(&mut self, shared: &mut Shared, last: u64) {
+    pub(crate) fn count_kept(&mut self, context: &mut DiskContext, last: u64) {
         if !self.is_external() {
             return;
         }
         for run in payloads(self.node.store(), self.counted_to, last) {
-            shared.segments.born(run);
+            context.segments.born(run);
         }
         self.counted_to = self.counted_to.max(last);
         self.node.mut_store().leave_frames(last);
     }
 
     /// The meta group's entries up to here are about to be forgotten: their payload is garbage, and the checkpoint's table is out of date.
-    pub(super) fn uncount_kept(&mut self, shared: &mut Shared, upto: u64) {
+    pub(super) fn uncount_kept(&mut self, context: &mut DiskContext, upto: u64) {
         if !self.is_external() {
             return;
         }
         for run in payloads(self.node.store(), BASE, self.counted_to.min(upto)) {
-            shared.segments.gone(run);
+            context.segments.gone(run);
         }
-        shared.wants_checkpoint = true;
+        context.wants_checkpoint = true;
     }
 
     /// What became garbage is no longer counted.
-    pub(super) fn account(&mut self, shared: &mut Shared) {
+    pub(super) fn account(&mut self, context: &mut DiskContext) {
         for run in self.map.take_garbage() {
-            shared.segments.gone(run);
-            if mutated!(shared.seeded, ReplacedUncounted) {
-                shared.segments.gone(run);
+            context.segments.gone(run);
+            if mutated!(context.seeded, ReplacedUncounted) {
+                context.segments.gone(run);
             }
         }
-        shared.pager.weigh(&mut self.map);
+        context.pager.weigh(&mut self.map);
         if self.mark.is_some() {
-            self.yield_space(shared, true);
+            self.yield_space(context, true);
         }
-        if self.map.transfer().is_some() || self.mark.is_some() || shared.ledger.has_surplus() {
-            self.book_transfer(shared);
+        if self.map.transfer().is_some() || self.mark.is_some() || context.ledger.has_surplus() {
+            self.book_transfer(context);
         }
     }
 
@@ -170,13 +170,13 @@ impl Group {
     }
 
     /// The replica is gone from this disk: what it named is garbage.
-    pub(crate) fn discard(&mut self, shared: &mut Shared) {
-        shared.wants_checkpoint |= self.catching_up().is_some();
+    pub(crate) fn discard(&mut self, context: &mut DiskContext) {
+        context.wants_checkpoint |= self.catching_up().is_some();
         for run in self.counted_payloads() {
-            shared.segments.gone(run);
+            context.segments.gone(run);
         }
-        shared.discard_map_in_steps(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
-        self.book_transfer(shared);
+        context.discard_map_in_steps(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+        self.book_transfer(context);
     }
 }
 

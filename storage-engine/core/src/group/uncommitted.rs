@@ -39,7 +39,7 @@ use super::outbox::payload_blocks;
 use super::{Group, Location};
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::log::{Record, Ticket};
 use crate::time::Timestamp;
@@ -89,13 +89,13 @@ pub(super) struct Uncommitted {
 
 impl Group {
     /// Time passes: uncommitted entries are written anew if the log has grown behind them.
-    pub(super) fn tick_uncommitted(&mut self, shared: &mut Shared) {
+    pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
         let may_begin = self.uncommitted.rewriting.is_none()
             && self.uncommitted.written.is_none()
-            && shared.now >= self.uncommitted.next;
+            && context.now >= self.uncommitted.next;
         // A leader commits what it has soon, or leads no more.
         let is_quiet = !self.is_leader() && !self.is_installing() && self.persists.is_empty();
-        if !(may_begin && is_quiet && self.holds_log(shared)) {
+        if !(may_begin && is_quiet && self.holds_log(context)) {
             return;
         }
         let store = self.node.store();
@@ -113,25 +113,25 @@ impl Group {
             batch: Vec::new(),
             reading: 0,
         });
-        self.read_uncommitted(shared);
+        self.read_uncommitted(context);
     }
 
     /// Whether nothing but uncommitted entries keeps so much of the log that it is worth writing them anew.
-    fn holds_log(&self, shared: &Shared) -> bool {
-        let log = &shared.log;
+    fn holds_log(&self, context: &DiskContext) -> bool {
+        let log = &context.log;
         let is_waiting = self.node.raft.raft_log.committed == self.applied;
         let Some(oldest) = self.oldest_frame_needed().filter(|_| is_waiting) else {
             return false;
         };
         let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
-        let held_max = if log.free_segments_count() > shared.ledger.low() {
-            shared.window_segments_usual()
+        let held_max = if log.free_segments_count() > context.ledger.low() {
+            context.window_segments_usual()
         } else {
             HELD_SEGMENTS_MAX
         };
         // A damaged header has to leave the log, whatever that costs.
         let holds_damage: bool = held > 0
-            && shared
+            && context
                 .damaged_frame
                 .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
         if held <= held_max && !holds_damage {
@@ -142,12 +142,12 @@ impl Group {
         let blocks: u64 = entries
             .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
             .sum();
-        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * shared.config.geometry.segment_blocks())
+        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * context.config.geometry.segment_blocks())
             && blocks <= log.free_blocks_in_reserve()
     }
 
     /// Reads the next batch.
-    fn read_uncommitted(&mut self, shared: &mut Shared) {
+    fn read_uncommitted(&mut self, context: &mut DiskContext) {
         let Some(rewriting) = &mut self.uncommitted.rewriting else {
             return;
         };
@@ -155,7 +155,7 @@ impl Group {
         for index in rewriting.next..=rewriting.last {
             let blocks = store.get(index).map(|entry| payload_blocks(&entry.header));
             let (Some(entry), Some(Ok(blocks))) = (store.get(index), blocks) else {
-                return self.leave_uncommitted(shared);
+                return self.leave_uncommitted(context);
             };
             all += u64::from(blocks);
             if all > BATCH_BLOCKS_MAX && !rewriting.batch.is_empty() {
@@ -171,7 +171,7 @@ impl Group {
                 };
                 #[allow(clippy::cast_possible_truncation, reason = "an entry has at most 1 MiB of payload")]
                 let length = (u64::from(blocks) * BLOCK_BYTES) as u32;
-                shared.read(block * BLOCK_BYTES, length, purpose);
+                context.read(block * BLOCK_BYTES, length, purpose);
             }
             rewriting.batch.push(CopiedEntry {
                 term: entry.term,
@@ -180,13 +180,13 @@ impl Group {
                 block,
             });
         }
-        self.write_uncommitted(shared);
+        self.write_uncommitted(context);
     }
 
     /// The payload of an entry was read back.
     pub(crate) fn uncommitted_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         serial: u64,
         index: u64,
         result: Result<Bytes, DiskFault>,
@@ -195,10 +195,10 @@ impl Group {
             return;
         };
         let Ok(crcs) = BlockCrcs::of_header(&entry.header) else {
-            return self.leave_uncommitted(shared);
+            return self.leave_uncommitted(context);
         };
         match result {
-            Ok(payload) if crcs.verify(&payload).is_ok() => self.complete_copy(shared, serial, index, payload),
+            Ok(payload) if crcs.verify(&payload).is_ok() => self.complete_copy(context, serial, index, payload),
             result => {
                 let (term, block, crcs): (Term, u64, Vec<u32>) = (Term(entry.term), entry.block, crcs.iter().collect());
                 let loss = Loss {
@@ -212,7 +212,7 @@ impl Group {
                     crcs,
                     data: result.ok(),
                 };
-                self.find_lost(shared, &loss, Consumer::Uncommitted { serial, index });
+                self.find_lost(context, &loss, Consumer::Uncommitted { serial, index });
             }
         }
     }
@@ -220,7 +220,7 @@ impl Group {
     /// The repair of such a payload has ended. Lost blocks of a volume are rewritten as placeholders.
     pub(super) fn uncommitted_repaired(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         serial: u64,
         index: u64,
         outcome: RepairOutcome,
@@ -229,13 +229,13 @@ impl Group {
             return;
         };
         match outcome {
-            RepairOutcome::Found(blocks) => self.complete_copy(shared, serial, index, blocks.concat().into()),
+            RepairOutcome::Found(blocks) => self.complete_copy(context, serial, index, blocks.concat().into()),
             RepairOutcome::Lost { blocks, .. } if !self.is_external() => {
                 let payload: Bytes = blocks.concat().into();
-                self.note_placeholders(shared, LogIndex(index), &header, &payload);
-                self.complete_copy(shared, serial, index, payload);
+                self.note_placeholders(context, LogIndex(index), &header, &payload);
+                self.complete_copy(context, serial, index, payload);
             }
-            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.leave_uncommitted(shared),
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.leave_uncommitted(context),
         }
     }
 
@@ -245,16 +245,16 @@ impl Group {
         rewriting.batch.get_mut(usize::try_from(index - rewriting.next).ok()?)
     }
 
-    fn complete_copy(&mut self, shared: &mut Shared, serial: u64, index: u64, payload: Bytes) {
+    fn complete_copy(&mut self, context: &mut DiskContext, serial: u64, index: u64, payload: Bytes) {
         if let Some(entry) = self.copied_entry(serial, index) {
             entry.payload = payload;
             self.uncommitted.rewriting.iter_mut().for_each(|own| own.reading -= 1);
-            self.write_uncommitted(shared);
+            self.write_uncommitted(context);
         }
     }
 
     /// Writes the batch, if all of it is here.
-    fn write_uncommitted(&mut self, shared: &mut Shared) {
+    fn write_uncommitted(&mut self, context: &mut DiskContext) {
         let Some(rewriting) = self.uncommitted.rewriting.as_mut().filter(|batch| batch.reading == 0) else {
             return;
         };
@@ -262,12 +262,12 @@ impl Group {
         let is_as_it_was = store.last() == rewriting.last && store.term_at(rewriting.last) == Some(rewriting.last_term);
         let is_uncommitted = self.node.raft.raft_log.committed < rewriting.first;
         let blocks = |entry: &CopiedEntry| entry.payload.len() as u64 / BLOCK_BYTES + 1;
-        let fits = rewriting.batch.iter().map(blocks).sum::<u64>() <= shared.log.free_blocks_in_reserve();
+        let fits = rewriting.batch.iter().map(blocks).sum::<u64>() <= context.log.free_blocks_in_reserve();
         if !(is_as_it_was && is_uncommitted && fits) {
-            return self.leave_uncommitted(shared);
+            return self.leave_uncommitted(context);
         }
         for entry in std::mem::take(&mut rewriting.batch) {
-            let ticket = shared.log.push(Record::Entry {
+            let ticket = context.log.push(Record::Entry {
                 group: self.spec.group,
                 term: Term(entry.term),
                 index: LogIndex(rewriting.next),
@@ -280,9 +280,9 @@ impl Group {
     }
 
     /// Gives it up for now: the first places stay.
-    fn leave_uncommitted(&mut self, shared: &Shared) {
+    fn leave_uncommitted(&mut self, context: &DiskContext) {
         self.uncommitted.rewriting = None;
-        self.uncommitted.next = shared.now.after(shared.config.timing.election_timeout());
+        self.uncommitted.next = context.now.after(context.config.timing.election_timeout());
     }
 
     /// The frame of an entry was composed. Says whether that is a copy of one that has its place.
@@ -299,22 +299,22 @@ impl Group {
     }
 
     /// Records up to `ticket` are durable: with the last copy, the new places count.
-    pub(super) fn uncommitted_durable(&mut self, shared: &mut Shared, ticket: Ticket) {
+    pub(super) fn uncommitted_durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
         if self.uncommitted.written.take_if(|written| *written <= ticket).is_none() {
             return;
         }
         let is_over = |rewriting: &mut Rewriting| rewriting.next > rewriting.last;
         let Some(over) = self.uncommitted.rewriting.take_if(is_over) else {
-            return self.read_uncommitted(shared);
+            return self.read_uncommitted(context);
         };
         let store = self.node.mut_store();
         let is_there = store.term_at(over.last) == Some(over.last_term);
         if !is_there || over.first + over.places.len() as u64 <= over.last {
-            return self.leave_uncommitted(shared);
+            return self.leave_uncommitted(context);
         }
         // What was applied meanwhile is where its map says.
         let copies = (over.first..).zip(over.places);
         store.replace_places(copies.filter(|(index, _)| *index > self.applied));
-        shared.wants_checkpoint |= shared.log.free_segments_count() <= shared.ledger.low();
+        context.wants_checkpoint |= context.log.free_segments_count() <= context.ledger.low();
     }
 }

@@ -29,7 +29,7 @@ use raft::{Inflights, ProgressState};
 use super::outbox::{Held, payload_blocks};
 use super::retained::Retained;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::send_queue::SEND_BYTES_MAX;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -75,12 +75,12 @@ impl Followers {
 }
 
 impl Follower {
-    fn wait_for_turn(&mut self, shared: &mut Shared, group: GroupId) {
-        self.is_waiting = self.is_waiting || shared.links.wait_for_window(self.disk, group);
+    fn wait_for_turn(&mut self, context: &mut DiskContext, group: GroupId) {
+        self.is_waiting = self.is_waiting || context.links.wait_for_window(self.disk, group);
     }
 
     /// Frees the window of the appends up to an index, and returns their bytes.
-    fn release(&mut self, shared: &mut Shared, index: u64) -> usize {
+    fn release(&mut self, context: &mut DiskContext, index: u64) -> usize {
         let mut released: usize = 0;
         while let Some(&(_, bytes)) = self.sent.front().filter(|(last, _)| last.index.get() <= index) {
             released += bytes;
@@ -88,7 +88,7 @@ impl Follower {
         }
         if released > 0 {
             self.sent_bytes -= released;
-            shared.links.release(self.disk, released);
+            context.links.release(self.disk, released);
         }
         released
     }
@@ -145,7 +145,7 @@ impl Group {
     }
 
     /// Sends as much of an append of raft-rs as the window takes.
-    pub(super) fn send_append(&mut self, shared: &mut Shared, mut wire: RaftMessage) {
+    pub(super) fn send_append(&mut self, context: &mut DiskContext, mut wire: RaftMessage) {
         let is_current: bool = self.is_leader() && wire.term.get() == self.term();
         let Some(Position { state, matched, next }) = self.position(wire.to).filter(|_| is_current) else {
             return;
@@ -156,7 +156,7 @@ impl Group {
             ProgressState::Probe => wire.index.get() + 1 == next && follower.sent.is_empty(),
             ProgressState::Snapshot => false,
         };
-        if !is_due && !mutated!(shared.seeded, EmptyAppendJoined) {
+        if !is_due && !mutated!(context.seeded, EmptyAppendJoined) {
             return;
         }
         if wire.index.get() < matched {
@@ -164,13 +164,13 @@ impl Group {
         }
         if wire.entries.is_empty() {
             if follower.held.is_empty() {
-                self.send_wire(shared, wire);
+                self.send_wire(context, wire);
             }
             return;
         }
         loop {
             let (rest, bytes): (Option<RaftMessage>, usize) = self.split_append(&mut wire);
-            if !self.send_within_window(shared, wire, bytes, state) {
+            if !self.send_within_window(context, wire, bytes, state) {
                 return;
             }
             match rest {
@@ -215,25 +215,25 @@ impl Group {
     /// Sends one message, or takes it back. Returns whether it was sent.
     fn send_within_window(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         wire: RaftMessage,
         bytes: usize,
         state: ProgressState,
     ) -> bool {
         let (to, first): (ReplicaId, u64) = (wire.to, wire.index.get() + 1);
         let is_probe: bool = state == ProgressState::Probe;
-        let is_allowed: bool = is_probe || self.may_send_from(shared, to, first);
+        let is_allowed: bool = is_probe || self.may_send_from(context, to, first);
         let Some((follower, &PeerEntry { index, term, .. })) = self.followers.get_mut(to).zip(wire.entries.last())
         else {
             return false;
         };
         let has_turn: bool = follower.turn_bytes > 0;
-        if !(is_allowed && shared.take_window(follower.disk, follower.sent_bytes, bytes, has_turn)) {
+        if !(is_allowed && context.take_window(follower.disk, follower.sent_bytes, bytes, has_turn)) {
             follower.turn_bytes = 0;
-            if !shared.links.is_up(follower.disk) || mutated!(shared.seeded, FullWindowDrops) {
-                self.unreachable(shared, to);
+            if !context.links.is_up(follower.disk) || mutated!(context.seeded, FullWindowDrops) {
+                self.unreachable(context, to);
             } else if is_probe {
-                follower.wait_for_turn(shared, self.spec.group);
+                follower.wait_for_turn(context, self.spec.group);
             } else if let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) {
                 (progress.next_idx, progress.ins, follower.is_paced) =
                     (first.max(progress.matched + 1), Inflights::new(0), true);
@@ -241,21 +241,21 @@ impl Group {
             return false;
         }
         if follower.sent.is_empty() {
-            follower.heard = shared.now;
+            follower.heard = context.now;
         }
         follower.sent.push_back((EntryId { index, term }, bytes));
         follower.sent_bytes += bytes;
         follower.turn_bytes = follower.turn_bytes.saturating_sub(bytes);
-        let Some(reads) = self.post(shared, wire) else {
+        let Some(reads) = self.post(context, wire) else {
             return false;
         };
         if self.is_fed(to, first) {
-            self.fed(shared, to, bytes as u64, reads);
-            shared.catch_up.appended(
+            self.fed(context, to, bytes as u64, reads);
+            context.catch_up.appended(
                 self.spec.group,
-                shared.now,
+                context.now,
                 bytes as u64,
-                shared.config.limits.catch_up_rate,
+                context.config.limits.catch_up_rate,
             );
         }
         true
@@ -263,26 +263,26 @@ impl Group {
 
     /// Whether anything but the link's window keeps entries from a follower: its free space, or the limits on rebuilds. Entries that are
     /// not committed were admitted with its space in mind.
-    fn may_send_from(&mut self, shared: &mut Shared, to: ReplicaId, first: u64) -> bool {
+    fn may_send_from(&mut self, context: &mut DiskContext, to: ReplicaId, first: u64) -> bool {
         if first > self.node.raft.raft_log.committed {
             return true;
         }
         let sent_bytes: usize = self.followers.get_mut(to).map_or(0, |follower| follower.sent_bytes);
-        self.rooms.has_free_bytes(to, sent_bytes as u64)
+        self.follower_space.has_free_bytes(to, sent_bytes as u64)
             && (!self.is_fed(to, first)
-                || (shared.catch_up.admits_append(self.spec.group, shared.now) && self.may_feed(shared, to)))
+                || (context.catch_up.admits_append(self.spec.group, context.now) && self.may_feed(context, to)))
     }
 
     /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.
-    pub(super) fn pace_followers(&mut self, shared: &mut Shared) {
+    pub(super) fn pace_followers(&mut self, context: &mut DiskContext) {
         for place in 0..self.followers.list.len() {
             if self.followers.list[place].is_paced {
-                self.pace(shared, place);
+                self.pace(context, place);
             }
         }
     }
 
-    fn pace(&mut self, shared: &mut Shared, place: usize) {
+    fn pace(&mut self, context: &mut DiskContext, place: usize) {
         let to: ReplicaId = self.followers.list[place].replica;
         let Some(Position {
             state: ProgressState::Replicate,
@@ -295,13 +295,13 @@ impl Group {
         if next > self.node.raft.raft_log.last_index() {
             self.followers.list[place].is_paced = false;
             self.allow_appends(to, MESSAGES_IN_FLIGHT_MAX);
-        } else if self.may_send_from(shared, to, next) {
-            self.followers.list[place].wait_for_turn(shared, self.spec.group);
+        } else if self.may_send_from(context, to, next) {
+            self.followers.list[place].wait_for_turn(context, self.spec.group);
         }
     }
 
     /// It is the turn of the follower on this disk.
-    pub(crate) fn take_turn(&mut self, shared: &mut Shared, disk: DiskId) {
+    pub(crate) fn take_turn(&mut self, context: &mut DiskContext, disk: DiskId) {
         let Some(place) = self
             .followers
             .list
@@ -311,32 +311,32 @@ impl Group {
             return;
         };
         let follower: &mut Follower = &mut self.followers.list[place];
-        (follower.is_waiting, follower.turn_bytes) = (false, TURN_BYTES.min(shared.window_bytes(disk)));
+        (follower.is_waiting, follower.turn_bytes) = (false, TURN_BYTES.min(context.window_bytes(disk)));
         let to: ReplicaId = follower.replica;
         let mut has_advanced: bool = false;
         while self.followers.list[place].turn_bytes > 0
-            && self.pull_append(shared, to, self.followers.list[place].is_paced)
+            && self.pull_append(context, to, self.followers.list[place].is_paced)
         {
             has_advanced = true;
         }
         self.followers.list[place].turn_bytes = 0;
         // Otherwise it waits for something that drives the group, such as old headers.
         if has_advanced {
-            self.pace(shared, place);
+            self.pace(context, place);
         }
-        self.prepare_next_appends(shared);
+        self.prepare_next_appends(context);
     }
 
     /// Releases the payload that was sent, and fetches what raft-rs has found missing: a state, or old headers.
     #[inline]
-    pub(super) fn prepare_next_appends(&mut self, shared: &mut Shared) {
-        self.release_retained(shared);
-        self.serve_lagging(shared);
-        self.start_fetches(shared);
+    pub(super) fn prepare_next_appends(&mut self, context: &mut DiskContext) {
+        self.release_retained(context);
+        self.serve_lagging(context);
+        self.start_fetches(context);
     }
 
     /// Has raft-rs make one append, and sends it. Returns whether the follower's next index has advanced.
-    fn pull_append(&mut self, shared: &mut Shared, to: ReplicaId, is_paced: bool) -> bool {
+    fn pull_append(&mut self, context: &mut DiskContext, to: ReplicaId, is_paced: bool) -> bool {
         let last: u64 = self.node.raft.raft_log.last_index();
         let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) else {
             return false;
@@ -353,27 +353,27 @@ impl Group {
             self.allow_appends(to, 0);
         }
         for message in self.node.raft.msgs.split_off(before) {
-            self.send(shared, message);
+            self.send(context, message);
         }
         self.position(to).is_some_and(|position| position.next > next)
     }
 
     /// Passes a follower's response of this term to raft-rs, and follows what that makes of it.
-    pub(super) fn step_response(&mut self, shared: &mut Shared, wire: &RaftMessage, message: Message) {
+    pub(super) fn step_response(&mut self, context: &mut DiskContext, wire: &RaftMessage, message: Message) {
         let (from, index): (ReplicaId, u64) = (wire.from, wire.index.get());
         let Some(follower) = self.followers.get_mut(from) else {
             return self.step_raft(message);
         };
-        follower.heard = shared.now;
+        follower.heard = context.now;
         let last: Option<EntryId> = follower.sent.back().map(|(last, _)| *last);
         if wire.kind == RaftKind::HeartbeatResponse {
             if let Some(last) = last.filter(|_| follower.held.is_empty()) {
-                self.check_delivery(shared, from, last);
+                self.check_delivery(context, from, last);
             }
             return self.step_raft(message);
         }
         if !wire.reject {
-            let bytes: usize = follower.release(shared, index);
+            let bytes: usize = follower.release(context, index);
             self.convergence.delivered(from, bytes as u64);
         }
         let (before, made): (Option<Position>, usize) = (self.position(from), self.node.raft.msgs.len());
@@ -385,17 +385,17 @@ impl Group {
         if self.position(from).is_some_and(|now| now.state != before.state)
             || (is_probe_rejected && index + 1 == before.next)
         {
-            self.discard_appends(shared, from, made);
+            self.discard_appends(context, from, made);
         } else if is_probe_rejected && last.is_some_and(|last| last.index == wire.index) {
-            self.discard_appends(shared, from, made);
+            self.discard_appends(context, from, made);
             if let Some(follower) = self.followers.get_mut(from) {
-                follower.wait_for_turn(shared, self.spec.group);
+                follower.wait_for_turn(context, self.spec.group);
             }
         }
     }
 
     /// Sends an empty append after the last one, unless raft-rs does that.
-    fn check_delivery(&mut self, shared: &mut Shared, to: ReplicaId, last: EntryId) {
+    fn check_delivery(&mut self, context: &mut DiskContext, to: ReplicaId, last: EntryId) {
         let is_paced: bool = self.followers.get_mut(to).is_some_and(|follower| follower.is_paced);
         if !is_paced
             && self
@@ -409,59 +409,59 @@ impl Group {
         (message.from, message.to, message.term) = (self.replica.get(), to.get(), self.term());
         (message.index, message.log_term, message.commit) =
             (last.index.get(), last.term.get(), self.node.raft.raft_log.committed);
-        if let Some(wire) = self.stamped(shared, message) {
-            self.send_wire(shared, wire);
+        if let Some(wire) = self.stamped(context, message) {
+            self.send_wire(context, wire);
         }
     }
 
     /// Forgets what is in flight to a follower, and its appends among the first `made` messages of raft-rs.
-    pub(super) fn discard_appends(&mut self, shared: &mut Shared, to: ReplicaId, made: usize) {
+    pub(super) fn discard_appends(&mut self, context: &mut DiskContext, to: ReplicaId, made: usize) {
         let is_stale =
             |message: &mut Message| message.to == to.get() && message.get_msg_type() == MessageType::MsgAppend;
-        if !mutated!(shared.seeded, EmptyAppendJoined) {
+        if !mutated!(context.seeded, EmptyAppendJoined) {
             self.node.raft.msgs.extract_if(..made, is_stale).for_each(drop);
         }
         if let Some(follower) = self.followers.get_mut(to) {
-            follower.release(shared, u64::MAX);
+            follower.release(context, u64::MAX);
             follower.held.clear();
         }
     }
 
     /// What was sent to a follower may be lost: Raft probes it until it answers.
-    pub(super) fn unreachable(&mut self, shared: &mut Shared, replica: ReplicaId) {
-        self.discard_appends(shared, replica, self.node.raft.msgs.len());
+    pub(super) fn unreachable(&mut self, context: &mut DiskContext, replica: ReplicaId) {
+        self.discard_appends(context, replica, self.node.raft.msgs.len());
         self.node.report_unreachable(replica.get());
     }
 
     /// The link to a member has broken, and its queues are gone.
-    pub(crate) fn link_lost(&mut self, shared: &mut Shared, replica: ReplicaId) {
-        self.unreachable(shared, replica);
-        self.end_streams(shared, Some(replica));
-        self.rooms.note_absence(replica);
+    pub(crate) fn link_lost(&mut self, context: &mut DiskContext, replica: ReplicaId) {
+        self.unreachable(context, replica);
+        self.end_streams(context, Some(replica));
+        self.follower_space.note_absence(replica);
         if let Some(follower) = self.followers.get_mut(replica) {
             follower.is_waiting = false;
         }
     }
 
     /// A replica that does not answer must not keep the window that it shares with the other replicas of its disk.
-    pub(super) fn tick_followers(&mut self, shared: &mut Shared) {
+    pub(super) fn tick_followers(&mut self, context: &mut DiskContext) {
         for place in 0..self.followers.list.len() {
             let follower: &Follower = &self.followers.list[place];
-            if follower.sent_bytes > 0 && !self.is_recent(shared, follower.replica, follower.heard) {
-                self.unreachable(shared, follower.replica);
+            if follower.sent_bytes > 0 && !self.is_recent(context, follower.replica, follower.heard) {
+                self.unreachable(context, follower.replica);
             }
         }
     }
 
     /// Forgets a member that has left, or all if leadership has ended.
-    pub(super) fn forget_followers(&mut self, shared: &mut Shared, only: Option<ReplicaId>) {
+    pub(super) fn forget_followers(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         let is_gone = |follower: &mut Follower| only.is_none_or(|only| only == follower.replica);
         for mut follower in Vec::from_iter(self.followers.list.extract_if(.., is_gone)) {
-            follower.release(shared, u64::MAX);
+            follower.release(context, u64::MAX);
             if follower.is_paced {
                 self.allow_appends(follower.replica, MESSAGES_IN_FLIGHT_MAX);
             }
         }
-        self.end_streams(shared, only);
+        self.end_streams(context, only);
     }
 }

@@ -12,7 +12,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::map::{IndexSize, LEAF_SLOTS};
 use crate::pace::trims::LONG_TRIM_BLOCKS;
@@ -49,20 +49,20 @@ impl Group {
     }
 
     /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
-    pub(super) fn refuse_zeros(&mut self, shared: &mut Shared, header: &EntryHeader) -> Option<GatewayResult> {
+    pub(super) fn refuse_zeros(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
         let EntryHeader::Zero {
             lba,
             blocks: blocks @ LONG_TRIM_BLOCKS..,
             ..
         } = *header
         else {
-            return self.refuse_map_growth(shared, header);
+            return self.refuse_map_growth(context, header);
         };
         let backlog: usize = self.admission.zeros.leaves * usize::from(self.applied < self.admission.zeros.long_index);
         if backlog >= BACKLOG_LEAVES_MAX {
             return Some(GatewayResult::Retry);
         }
-        let refusal: Option<GatewayResult> = self.refuse_map_growth(shared, header);
+        let refusal: Option<GatewayResult> = self.refuse_map_growth(context, header);
         if refusal.is_none() {
             self.admission.zeros.leaves =
                 backlog + self.map.head_leaves_in(&(lba.0..lba.0 + blocks), BACKLOG_LEAVES_MAX);
@@ -71,25 +71,25 @@ impl Group {
         refusal
     }
 
-    fn refuse_map_growth(&mut self, shared: &mut Shared, header: &EntryHeader) -> Option<GatewayResult> {
+    fn refuse_map_growth(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
         let own: u64 = Some(self.index_growth(header)).filter(|bytes| *bytes > 0)?;
         let earlier: u64 = if self.applied < self.admission.zeros.index {
             self.admission.zeros.bytes
         } else {
             0
         };
-        let blocks: u64 = shared.charge_for(earlier + own);
+        let blocks: u64 = context.charge_for(earlier + own);
         if blocks > 0 {
             // One at a time, so that each is charged against the map as it then is.
             if earlier > 0 {
                 return Some(GatewayResult::Retry);
             }
-            if !self.all_have(shared, |room| room.room_blocks >= blocks)
-                && self.freed_by(shared, header).is_none_or(|freed| freed < blocks)
+            if !self.all_have(context, |room| room.room_blocks >= blocks)
+                && self.freed_by(context, header).is_none_or(|freed| freed < blocks)
             {
-                return Some(self.refuse_growth(shared, blocks));
+                return Some(self.refuse_growth(context, blocks));
             }
-            if let Some(refusal) = self.refuse_for_segments(shared, blocks.div_ceil(INDEX_CHARGE)) {
+            if let Some(refusal) = self.refuse_for_segments(context, blocks.div_ceil(INDEX_CHARGE)) {
                 return Some(refusal);
             }
         }

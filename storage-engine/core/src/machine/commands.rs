@@ -9,9 +9,9 @@ use cairn_format::peer::CatchUpOffer;
 use super::Running;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
-use crate::disk::{Origin, ReadPurpose, Shared};
+use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
-    ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report, ScrubRequest,
+    AttachmentChange, ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Report, ScrubRequest,
 };
 use crate::event::{HistoryStep, RebuildLimit};
 use crate::gateway::Gateway;
@@ -22,43 +22,43 @@ use crate::map::BlockMap;
 /// Groups that one disk may hold: what the memory of their bookkeeping is sized for.
 const GROUPS_MAX: usize = 100_000;
 
-fn tell_gateway(gateway: &mut Gateway, shared: &mut Shared, command: Command) {
+fn tell_gateway(gateway: &mut Gateway, context: &mut DiskContext, command: Command) {
     match command {
         Command::UpdateVolume {
             size_bytes,
             limits,
             writer,
             ..
-        } => gateway.update(shared, size_bytes, limits, writer),
-        Command::RefuseTakeover { client, error, .. } => gateway.refuse_takeover(shared, client, &error),
-        Command::UpdateMembers { revision, voters, .. } => gateway.update_members(shared, revision, &voters),
+        } => gateway.update(context, size_bytes, limits, writer),
+        Command::RefuseTakeover { client, error, .. } => gateway.refuse_takeover(context, client, &error),
+        Command::UpdateMembers { revision, voters, .. } => gateway.update_members(context, revision, &voters),
         _ => {}
     }
 }
 
 impl Running {
     /// Tells the volume's gateway something, if there is one here.
-    fn for_gateway(&mut self, id: CommandId, group: GroupId, tell: impl FnOnce(&mut Gateway, &mut Shared)) {
+    fn for_gateway(&mut self, id: CommandId, group: GroupId, tell: impl FnOnce(&mut Gateway, &mut DiskContext)) {
         if let Some(gateway) = self.gateways.get_mut(&group) {
-            tell(gateway, &mut self.shared);
+            tell(gateway, &mut self.context);
         }
-        self.shared.end_command(id, Ok(CommandReply::Done));
+        self.context.end_command(id, Ok(CommandReply::Done));
     }
 
-    fn hand(&mut self, id: CommandId, spec: GroupSpec, handing: Handing) {
-        let shared = &self.shared;
+    fn hand(&mut self, id: CommandId, spec: GroupSpec, change: AttachmentChange) {
+        let context = &self.context;
         let gateway = self
             .gateways
             .entry(spec.group)
-            .or_insert_with(|| Gateway::new(spec, shared));
-        gateway.hand(&mut self.shared, id, handing);
+            .or_insert_with(|| Gateway::new(spec, context));
+        gateway.hand(&mut self.context, id, change);
     }
 
     fn inspect<'a>(&self, numbers: impl Iterator<Item = &'a GroupId>) -> CommandReply {
         let status = |number: &GroupId| {
             self.groups
                 .get(number)
-                .map(|group| group.status(&self.shared))
+                .map(|group| group.status(&self.context))
                 .or_else(|| Some(self.lost.get(number)?.status.clone()))
         };
         CommandReply::Groups(numbers.filter_map(status).collect())
@@ -69,40 +69,42 @@ impl Running {
             Command::CreateGroup { spec, replica } => self.create_group(id, spec, replica),
             Command::DropGroup(group) => self.drop_group(id, group),
             Command::ChangeMembers { group, change } => {
-                self.for_group(id, group, |group, shared| group.change_members(shared, id, &change));
+                self.for_group(id, group, |group, context| group.change_members(context, id, &change));
             }
             Command::SwapMember { group, promote, remove } => {
-                self.for_group(id, group, |group, shared| {
-                    group.swap_member(shared, id, promote, remove);
+                self.for_group(id, group, |group, context| {
+                    group.swap_member(context, id, promote, remove);
                 });
             }
             Command::Resize { group, size_blocks } => {
-                self.for_group(id, group, |group, shared| group.resize(shared, id, size_blocks));
+                self.for_group(id, group, |group, context| group.resize(context, id, size_blocks));
             }
             Command::UpdateVolume { group, .. }
             | Command::RefuseTakeover { group, .. }
             | Command::UpdateMembers { group, .. } => {
-                self.for_gateway(id, group, |gateway, shared| tell_gateway(gateway, shared, command));
+                self.for_gateway(id, group, |gateway, context| tell_gateway(gateway, context, command));
             }
             Command::CreateSnapshot { group, snapshot } => {
-                self.for_group(id, group, |group, shared| group.create_snapshot(shared, id, snapshot));
+                self.for_group(id, group, |group, context| group.create_snapshot(context, id, snapshot));
             }
             Command::DeleteSnapshot { group, snapshot } => {
-                self.for_group(id, group, |group, shared| group.delete_snapshot(shared, id, snapshot));
+                self.for_group(id, group, |group, context| group.delete_snapshot(context, id, snapshot));
             }
-            Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
-            Command::Restore(group, step) => self.for_group(id, group, |group, shared| group.restore(shared, id, step)),
+            Command::Hold(ask) => self.for_group(id, ask.group, |group, context| group.hold(context, id, ask)),
+            Command::Restore(group, step) => {
+                self.for_group(id, group, |group, context| group.restore(context, id, step))
+            }
             Command::Repair(group, step) => self.repair(id, group, step),
             Command::History(group, step) => self.history(id, group, step),
             Command::Changes(ask) | Command::ChangesBack(ask) => self.changes(id, ask, command),
             Command::Snapshots(group) => self.snapshots(id, group),
             Command::Propose { group, data } => {
-                self.for_group(id, group, |group, shared| {
-                    group.propose_command(shared, Origin::Command(id), &data);
+                self.for_group(id, group, |group, context| {
+                    group.propose_command(context, Origin::Command(id), &data);
                 });
             }
             Command::ReadBarrier(group) => {
-                self.for_group(id, group, |group, shared| group.barrier(shared, Origin::Command(id)));
+                self.for_group(id, group, |group, context| group.barrier(context, Origin::Command(id)));
             }
             Command::StartApply { group, applied } => self.start_apply(id, group, applied),
             Command::CutLog {
@@ -110,39 +112,39 @@ impl Running {
                 behind,
                 complete,
             } => self.cut_log(id, group, behind, complete),
-            Command::Detach { spec, force } => self.hand(id, spec, Handing::detach(force)),
-            Command::Attach { spec, handing } => self.hand(id, spec, handing),
+            Command::Detach { spec, force } => self.hand(id, spec, AttachmentChange::detach(force)),
+            Command::Attach { spec, change } => self.hand(id, spec, change),
             Command::HandOver => self.begin_hand_over(id),
             Command::SetMapMemory(bytes) => self.set_map_memory(id, bytes),
             Command::Grow(bytes) => self
                 .growth
-                .begin(&mut self.shared, &mut self.scrub.superblocks, id, bytes),
+                .begin(&mut self.context, &mut self.scrub.superblocks, id, bytes),
             Command::Digest(group) => self.digest(id, group),
             _ => self.disk_command(id, &command),
         }
     }
 
     fn set_map_memory(&mut self, id: CommandId, bytes: u64) {
-        if bytes == 0 || self.shared.config.limits.map_bytes_max == 0 {
+        if bytes == 0 || self.context.config.limits.map_bytes_max == 0 {
             let reason: String = "a limit on block maps can be changed, but not added or removed".to_owned();
-            return self.shared.end_command(id, Err(CommandError::Refused(reason)));
+            return self.context.end_command(id, Err(CommandError::Refused(reason)));
         }
-        self.shared.config.limits.map_bytes_max = bytes;
-        self.shared.pager.set_bytes_max(bytes);
-        self.shared.end_command(id, Ok(CommandReply::Done));
+        self.context.config.limits.map_bytes_max = bytes;
+        self.context.pager.set_bytes_max(bytes);
+        self.context.end_command(id, Ok(CommandReply::Done));
     }
 
     fn cut_log(&mut self, id: CommandId, group: GroupId, behind: LogIndex, complete: LogIndex) {
-        self.for_group(id, group, |group, shared| {
-            let result: Result<(), String> = group.cut_commands(shared, behind, complete);
-            shared.end_command(id, result.map(|()| CommandReply::Done).map_err(CommandError::Refused));
+        self.for_group(id, group, |group, context| {
+            let result: Result<(), String> = group.cut_commands(context, behind, complete);
+            context.end_command(id, result.map(|()| CommandReply::Done).map_err(CommandError::Refused));
         });
     }
 
     /// Points are asked for every minute, and wake a group only if one is taken or dropped.
     fn history(&mut self, id: CommandId, number: GroupId, step: HistoryStep) {
         let is_routine: bool = matches!(step, HistoryStep::TakePoint { .. } | HistoryStep::DropPoints);
-        let act = |group: &mut Group, shared: &mut Shared| group.history(shared, id, step);
+        let act = |group: &mut Group, context: &mut DiskContext| group.history(context, id, step);
         if is_routine && self.groups.contains_key(&number) {
             self.for_peer(number, act);
         } else {
@@ -151,9 +153,9 @@ impl Running {
     }
 
     fn start_apply(&mut self, id: CommandId, group: GroupId, applied: LogIndex) {
-        self.for_group(id, group, |group, shared| {
-            group.start_apply(shared, applied);
-            shared.end_command(id, Ok(CommandReply::Done));
+        self.for_group(id, group, |group, context| {
+            group.start_apply(context, applied);
+            context.end_command(id, Ok(CommandReply::Done));
         });
     }
 
@@ -162,7 +164,7 @@ impl Running {
             .groups
             .get(&group)
             .map(|group| CommandReply::Snapshots(group.map().snapshots().collect()));
-        self.shared
+        self.context
             .end_command(id, found.ok_or(CommandError::UnknownGroup(group)));
     }
 
@@ -171,7 +173,7 @@ impl Running {
         let group = self.groups.get(&ask.group).ok_or(unknown);
         let result = group.and_then(|group| match command {
             Command::ChangesBack(_) => group.changes_back(ask),
-            _ => group.changes(&self.shared, &self.groups, ask),
+            _ => group.changes(&self.context, &self.groups, ask),
         });
         self.end_or_postpone(id, command, result);
     }
@@ -197,10 +199,10 @@ impl Running {
             Ok(reply) => Ok(reply),
             Err(Unseen::Refused(error)) => Err(error),
             Err(Unseen::Evicted(group, missing)) => {
-                return self.shared.postpone(Postponed::Command(id, command), group, missing);
+                return self.context.postpone(Postponed::Command(id, command), group, missing);
             }
         };
-        self.shared.end_command(id, result);
+        self.context.end_command(id, result);
     }
 
     /// What is asked of the disk, and of no group.
@@ -210,32 +212,32 @@ impl Running {
             Command::Inspect => self.inspect(self.groups.keys().chain(self.lost.keys())),
             Command::InspectOnly(numbers) => self.inspect(numbers.iter()),
             Command::CountGroups => CommandReply::Count(self.groups.len() + self.lost.len()),
-            Command::TakeActive => CommandReply::Active(self.shared.beats.take_active()),
+            Command::TakeActive => CommandReply::Active(self.context.beats.take_active()),
             Command::AvoidLeading(avoids) => {
-                self.shared.avoids_leading = *avoids;
+                self.context.avoids_leading = *avoids;
                 CommandReply::Done
             }
             Command::LimitRebuilds(limit) => {
-                self.shared.are_rebuilds_paused = *limit == RebuildLimit::Paused;
+                self.context.are_rebuilds_paused = *limit == RebuildLimit::Paused;
                 let rate: u64 = match limit {
                     RebuildLimit::BytesPerSecond(rate) => rate.get(),
                     RebuildLimit::Unlimited | RebuildLimit::Paused => 0,
                 };
-                if std::mem::replace(&mut self.shared.config.limits.catch_up_rate, rate) != rate {
-                    self.shared.catch_up.forgive(self.shared.now);
+                if std::mem::replace(&mut self.context.config.limits.catch_up_rate, rate) != rate {
+                    self.context.catch_up.forgive(self.context.now);
                 }
                 CommandReply::Done
             }
             Command::SetZone(nodes) => {
-                self.shared.zone.clone_from(nodes);
+                self.context.zone.clone_from(nodes);
                 CommandReply::Done
             }
-            Command::Space => CommandReply::Space(self.shared.space_status()),
-            Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.shared)),
+            Command::Space => CommandReply::Space(self.context.space_status()),
+            Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),
             Command::Scrub(request) => {
-                self.scrub.ask(&mut self.shared, &self.groups, *request);
+                self.scrub.ask(&mut self.context, &self.groups, *request);
                 if *request != ScrubRequest::BeforeStop {
-                    self.lost_review.retry_soon(self.shared.now);
+                    self.lost_review.retry_soon(self.context.now);
                 }
                 CommandReply::Done
             }
@@ -245,37 +247,37 @@ impl Running {
             }
             other => {
                 return self
-                    .shared
+                    .context
                     .end_command(id, Err(CommandError::Refused(format!("{other:?} is not for a disk"))));
             }
         };
-        self.shared.end_command(id, Ok(reply));
+        self.context.end_command(id, Ok(reply));
     }
 
-    fn for_group(&mut self, id: CommandId, number: GroupId, act: impl FnOnce(&mut Group, &mut Shared)) {
+    fn for_group(&mut self, id: CommandId, number: GroupId, act: impl FnOnce(&mut Group, &mut DiskContext)) {
         match self.groups.get_mut(&number) {
             Some(group) => {
                 self.dirty.insert(number);
-                group.wake(&mut self.shared);
-                act(group, &mut self.shared);
+                group.wake(&mut self.context);
+                act(group, &mut self.context);
             }
-            None => self.shared.end_command(id, Err(CommandError::UnknownGroup(number))),
+            None => self.context.end_command(id, Err(CommandError::UnknownGroup(number))),
         }
     }
 
     fn create_group(&mut self, id: CommandId, spec: GroupSpec, replica: ReplicaId) {
         let number = spec.group;
         if let Some(problem) = self.refuse_group(&spec, replica) {
-            return self.shared.end_command(id, Err(CommandError::Refused(problem)));
+            return self.context.end_command(id, Err(CommandError::Refused(problem)));
         }
         if self.groups.contains_key(&number) {
             return self.end_repeated(id, number);
         }
         self.drop_lost(number);
-        match Group::start(Recovered::empty(spec.clone(), replica), true, &self.shared) {
+        match Group::start(Recovered::empty(spec.clone(), replica), true, &self.context) {
             Ok(mut group) => {
                 // What the group writes from here on follows this record in the log.
-                let ticket = self.shared.log.push(Record::GroupCreated {
+                let ticket = self.context.log.push(Record::GroupCreated {
                     spec,
                     replica,
                     index: LogIndex(BASE),
@@ -292,10 +294,10 @@ impl Running {
                     group.campaign();
                 }
                 self.groups.insert(number, group);
-                self.shared.beats.awake.insert(number);
+                self.context.beats.awake.insert(number);
                 self.dirty.insert(number);
             }
-            Err(error) => self.shared.end_command(id, Err(error)),
+            Err(error) => self.context.end_command(id, Err(error)),
         }
     }
 
@@ -306,7 +308,7 @@ impl Running {
             .range_mut((number, Ticket(0))..=(number, Ticket(u64::MAX)));
         match pending.last() {
             Some((_, waiting)) => waiting.push(id),
-            None => self.shared.end_command(id, Ok(CommandReply::Done)),
+            None => self.context.end_command(id, Ok(CommandReply::Done)),
         }
     }
 
@@ -322,7 +324,7 @@ impl Running {
                 "the replica numbers of group {group} are not distinct and above 0"
             ));
         }
-        if let Some(problem) = refuse_replica(spec, replica, self.shared.config.disk) {
+        if let Some(problem) = refuse_replica(spec, replica, self.context.config.disk) {
             return Some(problem);
         }
         if let Some(base) = spec.base
@@ -362,7 +364,7 @@ impl Running {
             return self.end_repeated(id, number);
         };
         self.dropped.insert(number, group.replica);
-        let ticket = self.shared.log.push(Record::GroupDropped(number));
+        let ticket = self.context.log.push(Record::GroupDropped(number));
         self.durable_commands.entry((number, ticket)).or_default().push(id);
     }
 
@@ -380,7 +382,7 @@ impl Running {
         tracing::warn!(group = %number, index = %floor.index, "no room for the leader's state beside what is here: giving that up for it");
         let found = group.into_renewed(&offer.state);
         let (spec, replica) = (found.spec.clone(), found.replica);
-        match Group::start(found, false, &self.shared) {
+        match Group::start(found, false, &self.context) {
             Ok(mut group) => {
                 group.created_sequence = u64::MAX;
                 let created = Record::GroupCreated {
@@ -389,52 +391,52 @@ impl Running {
                     index: floor.index,
                     term: floor.term,
                 };
-                self.created.insert(number, self.shared.log.push(created));
-                group.remember(&mut self.shared);
+                self.created.insert(number, self.context.log.push(created));
+                group.remember(&mut self.context);
                 // What the log holds of the old state, and of what was received beside it, can go.
-                self.shared.wants_checkpoint = true;
-                group.offered(&mut self.shared, from, offer);
+                self.context.wants_checkpoint = true;
+                group.offered(&mut self.context, from, offer);
                 self.groups.insert(number, group);
-                self.shared.beats.awake.insert(number);
+                self.context.beats.awake.insert(number);
                 self.dirty.insert(number);
             }
             // Its log says nothing of this: the next start finds it as it was.
-            Err(error) => self.shared.report(Report::DiskFailed(error.to_string())),
+            Err(error) => self.context.report(Report::DiskFailed(error.to_string())),
         }
     }
 
     /// Takes a replica away from the disk, and all that was under way for it.
     pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
         let mut group: Group = self.stop(number)?;
-        self.shared.reads.retain(|purpose| purpose.group() != Some(number));
-        self.collector.forget(&mut self.shared, number);
-        self.shared.repairs.lost.forget(number);
-        group.discard(&mut self.shared);
+        self.context.reads.retain(|purpose| purpose.group() != Some(number));
+        self.collector.forget(&mut self.context, number);
+        self.context.repairs.lost.forget(number);
+        group.discard(&mut self.context);
         Some(group)
     }
 
     /// The same, except for its map.
     fn stop(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
-        group.abandon(&mut self.shared);
-        self.shared.beats.stop_ticks(number);
+        group.abandon(&mut self.context);
+        self.context.beats.stop_ticks(number);
         // What it was reading must not be taken for something that a successor under another number has asked for.
-        self.shared
+        self.context
             .reads
             .retain(|purpose| purpose.group() != Some(number) || matches!(purpose, ReadPurpose::Page(_)));
-        self.shared.reading.forget(number);
-        self.shared.repairs.forget(number);
+        self.context.reading.forget(number);
+        self.context.repairs.forget(number);
         self.scrub.forget(number);
         self.verifier.forget(number);
         for other in self.groups.values_mut() {
-            other.base_gone(&mut self.shared, number);
+            other.base_gone(&mut self.context, number);
         }
         self.created.remove(&number);
         Some(group)
     }
 
     fn begin_hand_over(&mut self, id: CommandId) {
-        self.shared.draining = true;
+        self.context.draining = true;
         self.hand_over = Some(id);
         self.continue_hand_over();
     }
@@ -447,16 +449,16 @@ impl Running {
             // A group of one has nobody to hand over to.
             if group.is_leader() && group.membership().voters.len() > 1 {
                 leads = true;
-                group.wake(&mut self.shared);
-                if let Some(successor) = group.successor(&self.shared) {
-                    group.transfer(&mut self.shared, successor);
+                group.wake(&mut self.context);
+                if let Some(successor) = group.successor(&self.context) {
+                    group.transfer(&mut self.context, successor);
                     self.dirty.insert(*number);
                 }
             }
         }
         if !leads {
             self.hand_over = None;
-            self.shared.end_command(id, Ok(CommandReply::Done));
+            self.context.end_command(id, Ok(CommandReply::Done));
         }
     }
 }

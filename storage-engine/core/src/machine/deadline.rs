@@ -8,9 +8,9 @@ use crate::time::Timestamp;
 
 impl Running {
     pub(super) fn next_deadline(&self) -> Timestamp {
-        let now = self.shared.now;
+        let now = self.context.now;
         let waiting = || {
-            self.shared
+            self.context
                 .waiting_gateways
                 .iter()
                 .filter_map(|number| self.gateways.get(number))
@@ -23,16 +23,16 @@ impl Running {
             self.scrub.next_deadline(),
             self.verifier.next_deadline(),
             self.checkpoints.next_deadline(),
-            self.shared.discarded.next_deadline(),
+            self.context.discarded.next_deadline(),
             self.merger.next_deadline(),
             self.flattener.next_deadline(),
             self.reverter.next_deadline(),
             self.collector.next_deadline(),
-            self.shared.catch_up.next_deadline(),
-            self.shared.throttle.next_deadline(),
-            self.shared.background_deadline(),
-            Some(self.shared.trims.resumes),
-            self.shared.links.has_drained_for_waiters.then_some(soon),
+            self.context.catch_up.next_deadline(),
+            self.context.throttle.next_deadline(),
+            self.context.background_deadline(),
+            Some(self.context.trims.resumes),
+            self.context.links.has_drained_for_waiters.then_some(soon),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

@@ -8,39 +8,39 @@ use crate::gateway::Gateway;
 
 impl Running {
     pub(super) fn peer_up(&mut self, disk: DiskId) {
-        self.shared.links.connected(disk);
-        self.lost_review.peer_up(&self.shared, &self.groups, disk);
-        self.shared.beats.begin_session(disk, self.shared.config.seed);
+        self.context.links.connected(disk);
+        self.lost_review.peer_up(&self.context, &self.groups, disk);
+        self.context.beats.begin_session(disk, self.context.config.seed);
         for gateway in self.gateways.values_mut() {
-            gateway.link_up(&mut self.shared);
+            gateway.link_up(&mut self.context);
         }
     }
 
     pub(super) fn peer_down(&mut self, disk: DiskId) {
-        self.shared.links.lost(disk);
+        self.context.links.lost(disk);
         for (number, group) in &mut self.groups {
             if let Some(replica) = group.replica_on(disk) {
-                group.link_lost(&mut self.shared, replica);
+                group.link_lost(&mut self.context, replica);
                 self.dirty.insert(*number);
             }
         }
         for gateway in self.gateways.values_mut() {
-            gateway.link_lost(&mut self.shared, disk);
+            gateway.link_lost(&mut self.context, disk);
         }
     }
 
     /// Lets waiting senders go on as far as their links allow. No group may be dirty: all its entries must be in its log.
     pub(super) fn give_turns(&mut self) {
-        while let Some((disk, turn)) = self.shared.next_turn() {
+        while let Some((disk, turn)) = self.context.next_turn() {
             match turn {
                 Turn::Leader(number) => {
                     if let Some(group) = self.groups.get_mut(&number) {
-                        group.take_turn(&mut self.shared, disk);
+                        group.take_turn(&mut self.context, disk);
                     }
                 }
                 Turn::Gateway(number) => {
                     if let Some(gateway) = self.gateways.get_mut(&number) {
-                        gateway.pump(&mut self.shared);
+                        gateway.pump(&mut self.context);
                     }
                 }
             }
@@ -49,12 +49,12 @@ impl Running {
     }
 
     pub(super) fn tick_links(&mut self) {
-        self.shared.tick_grants();
-        self.shared.send_receipts();
-        if self.shared.links.busy_gateways.is_empty() {
+        self.context.tick_grants();
+        self.context.send_receipts();
+        if self.context.links.busy_gateways.is_empty() {
             return;
         }
-        self.shared.links.busy_gateways.retain(|disk, numbers| {
+        self.context.links.busy_gateways.retain(|disk, numbers| {
             numbers.retain(|number| self.gateways.get(number).and_then(Gateway::busy_with) == Some(*disk));
             !numbers.is_empty()
         });

@@ -32,7 +32,7 @@ use crate::time::Timestamp;
 const SILENCE_TIMEOUTS: u32 = 3;
 
 /// The disk does not fail for a lost replica before: a leader may yet call, or somebody may delete the volume.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A replica that has stopped, and is not dropped yet.
 pub(super) struct LostReplica {
@@ -49,7 +49,7 @@ pub(super) struct LostReplica {
 impl Running {
     /// Stops a replica whose page is lost; `what` says how.
     pub(super) fn lose(&mut self, number: GroupId, what: &str) {
-        let Some(status) = self.groups.get(&number).map(|group| group.status(&self.shared)) else {
+        let Some(status) = self.groups.get(&number).map(|group| group.status(&self.context)) else {
             return;
         };
         self.give_up(number);
@@ -57,7 +57,7 @@ impl Running {
     }
 
     pub(super) fn note_lost(&mut self, mut status: GroupStatus, what: &str) {
-        let (disk, group, replica) = (self.shared.config.disk, status.spec.group, status.replica);
+        let (disk, group, replica) = (self.context.config.disk, status.spec.group, status.replica);
         let reason: String = format!("disk {disk} {what}, where a part of the map of group {group} is");
         tracing::error!(
             %replica,
@@ -79,7 +79,7 @@ impl Running {
             LostReplica {
                 status,
                 reason,
-                since: self.shared.now,
+                since: self.context.now,
                 calls: None,
                 voters,
             },
@@ -88,7 +88,7 @@ impl Running {
 
     /// A message has come for a group that has no replica here that runs.
     pub(super) fn call_to_lost(&mut self, wire: &RaftMessage) {
-        let (now, timeout): (Timestamp, Duration) = (self.shared.now, self.shared.config.timing.election_timeout());
+        let (now, timeout): (Timestamp, Duration) = (self.context.now, self.context.config.timing.election_timeout());
         let is_led = |lost: &&mut LostReplica| {
             matches!(wire.kind, RaftKind::Append | RaftKind::Heartbeat)
                 && lost.voters.iter().any(|voter| voter.replica == wire.from)
@@ -111,18 +111,18 @@ impl Running {
     pub(super) fn drop_lost(&mut self, number: GroupId) -> Option<Ticket> {
         let lost: LostReplica = self.lost.remove(&number)?;
         tracing::info!(group = %number, replica = %lost.status.replica, "dropped a replica that had lost a part of its map");
-        self.shared.wants_checkpoint = true;
-        Some(self.shared.log.push(Record::GroupDropped(number)))
+        self.context.wants_checkpoint = true;
+        Some(self.context.log.push(Record::GroupDropped(number)))
     }
 
     /// Fails the disk if it needs a checkpoint that a lost replica forbids.
     pub(super) fn tick_lost(&mut self) {
-        let shared = &mut self.shared;
-        let Some(lost) = self.lost.values().find(|lost| shared.now.since(lost.since) >= PATIENCE) else {
+        let context = &mut self.context;
+        let Some(lost) = self.lost.values().find(|lost| context.now.since(lost.since) >= TIMEOUT) else {
             return;
         };
-        if shared.is_pressed() || shared.pager.holds_back() {
-            shared.report(Report::DiskFailed(format!(
+        if context.is_pressed() || context.pager.holds_back() {
+            context.report(Report::DiskFailed(format!(
                 "{}. No majority of other replicas is known to have that volume, and the disk cannot go on without overwriting \
                  this one. Stop the engine, save the volume with `cairn disk export`, start the engine and delete the volume",
                 lost.reason

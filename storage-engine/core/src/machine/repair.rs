@@ -14,10 +14,10 @@ impl Running {
     /// that is read.
     pub(super) fn find_lost(&mut self, loss: &Loss, reader: GroupId, read: u64, piece: usize) {
         if let Some(home) = self.groups.get(&loss.group) {
-            return home.find_lost(&mut self.shared, loss, Consumer::Read { reader, read, piece });
+            return home.find_lost(&mut self.context, loss, Consumer::Read { reader, read, piece });
         }
-        self.for_peer(reader, |group, shared| {
-            group.piece_repaired(shared, read, piece, RepairOutcome::Unanswered);
+        self.for_peer(reader, |group, context| {
+            group.piece_repaired(context, read, piece, RepairOutcome::Unanswered);
         });
     }
 
@@ -26,45 +26,45 @@ impl Running {
         match ended.consumer {
             Consumer::Scrub { serial, .. } => {
                 for scrub in self.verifier.passes().chain([&mut self.scrub]) {
-                    scrub.repaired(&mut self.shared, &self.groups, serial, &ended.outcome);
+                    scrub.repaired(&mut self.context, &self.groups, serial, &ended.outcome);
                 }
             }
-            consumer => self.for_peer(ended.waiting(), |group, shared| {
-                group.repaired(shared, consumer, ended.outcome);
+            consumer => self.for_peer(ended.waiting(), |group, context| {
+                group.repaired(context, consumer, ended.outcome);
             }),
         }
     }
 
     pub(super) fn scrub_read(&mut self, serial: u64, result: &Result<Bytes, DiskFault>) {
         for scrub in self.verifier.passes().chain([&mut self.scrub]) {
-            scrub.read(&mut self.shared, &mut self.groups, serial, result);
+            scrub.read(&mut self.context, &mut self.groups, serial, result);
         }
     }
 
     pub(super) fn repair(&mut self, id: CommandId, number: GroupId, step: RepairStep) {
         let Some(group) = self.groups.get_mut(&number) else {
-            return self.shared.end_command(id, Err(CommandError::UnknownGroup(number)));
+            return self.context.end_command(id, Err(CommandError::UnknownGroup(number)));
         };
         let reply: Result<CommandReply, Unseen<CommandError>> = match &step {
             RepairStep::Fence => {
-                group.wake(&mut self.shared);
+                group.wake(&mut self.context);
                 group.fence();
                 self.dirty.insert(number);
                 Ok(CommandReply::Done)
             }
             RepairStep::SetDonors(disks) => {
-                if self.shared.repairs.set_donors(number, disks.clone()) {
+                if self.context.repairs.set_donors(number, disks.clone()) {
                     self.verifier.forget(number);
                 }
-                self.lost_review.retry_soon(self.shared.now);
+                self.lost_review.retry_soon(self.context.now);
                 Ok(CommandReply::Done)
             }
             // A replica that receives a state is about to have other blocks.
             RepairStep::Verify => Ok(CommandReply::Verified(
-                !group.is_staging() && self.verifier.ask(&self.shared, number),
+                !group.is_staging() && self.verifier.ask(&self.context, number),
             )),
             RepairStep::Supply(pieces) => group
-                .supply_lost(&mut self.shared, pieces)
+                .supply_lost(&mut self.context, pieces)
                 .map(CommandReply::Count)
                 .map_err(|missing| Unseen::Evicted(number, missing)),
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::gateway::Gateway;
 use crate::time::Timestamp;
@@ -22,17 +22,17 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    pub(super) fn tick(&mut self, shared: &mut Shared, gateways: &BTreeMap<GroupId, Gateway>) {
-        if shared.now < self.next {
+    pub(super) fn tick(&mut self, context: &mut DiskContext, gateways: &BTreeMap<GroupId, Gateway>) {
+        if context.now < self.next {
             return;
         }
-        self.next = shared.now.after(REPORT_PAUSE);
+        self.next = context.now.after(REPORT_PAUSE);
         let waits = gateways
             .iter()
-            .map(|(group, gateway)| (*group, gateway.longest_wait(shared.now)));
+            .map(|(group, gateway)| (*group, gateway.longest_wait(context.now)));
         let stalled: Vec<(GroupId, Duration)> = waits.filter(|(_, wait)| *wait >= STALLED_AFTER).collect();
         if std::mem::replace(&mut self.was_any, !stalled.is_empty()) || self.was_any {
-            shared.report(Report::Stalled(stalled));
+            context.report(Report::Stalled(stalled));
         }
     }
 }

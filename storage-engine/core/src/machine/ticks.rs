@@ -25,45 +25,45 @@ pub(super) struct Reviews {
 
 impl Running {
     pub(super) fn tick_groups(&mut self) {
-        self.shared.beats.ticks += 1;
+        self.context.beats.ticks += 1;
         let mut done: Bound<GroupId> = Bound::Unbounded;
         // Awake groups that follow each other in the map take one search together.
-        while let Some(&first) = self.shared.beats.awake.range((done, Bound::Unbounded)).next() {
+        while let Some(&first) = self.context.beats.awake.range((done, Bound::Unbounded)).next() {
             done = Bound::Excluded(first);
             let awake = self.groups.range_mut(first..);
             for (&number, group) in awake.take_while(|(_, group)| !group.is_hibernating()) {
                 done = Bound::Excluded(number);
-                group.hibernate_if_idle(&mut self.shared, || {
+                group.hibernate_if_idle(&mut self.context, || {
                     self.gateways.get(&number).map(Gateway::request_last)
                 });
                 if !group.is_hibernating() {
-                    group.tick(&mut self.shared);
+                    group.tick(&mut self.context);
                 }
                 if !group.is_quiet() {
                     self.dirty.insert(number);
                 }
             }
         }
-        self.shared.send_beats();
+        self.context.send_beats();
         self.review();
     }
 
     fn review(&mut self) {
-        let headroom: u64 = headroom_blocks(&self.shared);
-        let mut numbers: Vec<GroupId> = self.shared.take_groups_to_review(headroom);
+        let headroom: u64 = headroom_blocks(&self.context);
+        let mut numbers: Vec<GroupId> = self.context.take_groups_to_review(headroom);
         let own: [bool; 2] = [
-            self.shared.sheds_leadership(),
-            self.shared.credit(DISKS).room_blocks < headroom,
+            self.context.sheds_leadership(),
+            self.context.credit(DISKS).room_blocks < headroom,
         ];
         if std::mem::replace(&mut self.reviews.own, own) != own {
             numbers = self.groups.keys().copied().collect();
         }
         for number in numbers {
-            self.shared.beats.changed.insert(number);
+            self.context.beats.changed.insert(number);
             match self
                 .groups
                 .get(&number)
-                .filter(|group| group.must_wake(&self.shared))
+                .filter(|group| group.must_wake(&self.context))
                 .map(Group::is_attached)
             {
                 Some(true) => self.for_peer(number, Group::wake),
@@ -78,7 +78,7 @@ impl Running {
             if self
                 .groups
                 .get(&number)
-                .is_some_and(|group| group.must_wake(&self.shared))
+                .is_some_and(|group| group.must_wake(&self.context))
             {
                 self.for_peer(number, Group::wake);
                 left -= 1;
@@ -87,16 +87,16 @@ impl Running {
     }
 
     pub(super) fn take_beat(&mut self, from: DiskId, wire: &RaftMessage) {
-        let Some(notice) = self.shared.take_beat(from, wire) else {
+        let Some(notice) = self.context.take_beat(from, wire) else {
             return;
         };
         self.dirty.insert(notice.group);
         let agrees: bool = self
             .groups
             .get_mut(&notice.group)
-            .is_some_and(|group| group.take_notice(&mut self.shared, from, notice));
+            .is_some_and(|group| group.take_notice(&mut self.context, from, notice));
         if notice.last.is_some() && !agrees {
-            self.shared.send_notice(
+            self.context.send_notice(
                 from,
                 Notice {
                     from: notice.to,

@@ -49,7 +49,7 @@
 //! start could not fall back from such a checkpoint to the one before, and its anchor is written to both locations.
 
 mod counts;
-mod funds;
+mod reservation;
 mod sweep;
 mod walk;
 mod writer;
@@ -64,7 +64,7 @@ use cairn_format::segment::HeadKind;
 use cairn_format::table::{LEAF_BYTES, Table};
 use cairn_format::transfer::CatchingUp;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::checkpointed::LogOrigin;
 use crate::disk::space::head::Head;
 use crate::disk::space::retired::RetiredMaps;
@@ -72,7 +72,7 @@ use crate::event::{CheckpointReport, IoId, Report};
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
-use funds::Funds;
+use reservation::CheckpointReservation;
 use sweep::Listing;
 pub(crate) use sweep::Sweep;
 use writer::{Index, Plan, Writer};
@@ -116,7 +116,7 @@ impl Checkpoints {
             generation,
             index: Index {
                 head: Head::new(HeadKind::Index),
-                funds: Funds::NEW,
+                reservation: CheckpointReservation::NEW,
                 sweep,
                 is_starved: false,
             },
@@ -141,21 +141,21 @@ impl Checkpoints {
     }
 
     /// Begins a checkpoint if one is due and `may_begin`, and continues the one in progress.
-    pub(crate) fn step(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, may_begin: bool) {
+    pub(crate) fn step(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, may_begin: bool) {
         if may_begin
             && self.under.is_none()
-            && shared.log.is_open()
-            && (is_due_for_damage(shared, replicas.groups)
-                || self.is_due(shared, replicas.groups)
-                || self.is_due_for_start(shared, replicas.groups)
-                || self.is_due_for_order(shared, replicas.groups))
+            && context.log.is_open()
+            && (is_due_for_damage(context, replicas.groups)
+                || self.is_due(context, replicas.groups)
+                || self.is_due_for_start(context, replicas.groups)
+                || self.is_due_for_order(context, replicas.groups))
         {
-            self.begin(shared, replicas);
+            self.begin(context, replicas);
         }
         if let Some(under) = &mut self.under {
-            under.step(shared, replicas.groups, &mut self.index);
+            under.step(context, replicas.groups, &mut self.index);
         }
-        self.index.funds.set_aside(shared, &self.index.head);
+        self.index.reservation.set_aside(context, &self.index.head);
     }
 
     /// When a pause of the checkpoint in progress ends.
@@ -167,60 +167,60 @@ impl Checkpoints {
         self.index.is_starved
     }
 
-    fn is_due(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
-        let window_max = shared.window_segments_max();
-        let window = shared.log.window_len();
-        let is_pausing = shared.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
+    fn is_due(&self, context: &DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
+        let window_max = context.window_segments_max();
+        let window = context.log.window_len();
+        let is_pausing = context.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
         if self.is_wanted
-            || shared.wants_checkpoint
-            || shared.checkpointed.is_requested()
-            || shared.pager.wants_checkpoint()
+            || context.wants_checkpoint
+            || context.checkpointed.is_requested()
+            || context.pager.wants_checkpoint()
             || (window > window_max && !is_pausing)
         {
             return true;
         }
-        let free = shared.log.free_segments_count();
-        if free > shared.ledger.low() {
+        let free = context.log.free_segments_count();
+        if free > context.ledger.low() {
             return false;
         }
-        let beyond = free.saturating_sub(shared.ledger.needed());
-        if shared.segments.without_life_count() > beyond && self.lifeless(shared).len() > beyond {
+        let beyond = free.saturating_sub(context.ledger.needed());
+        if context.segments.without_life_count() > beyond && self.lifeless(context).len() > beyond {
             return true;
         }
         // Cutting the log frees nothing at once: it makes more segments that may be emptied.
-        let cuts_any = || choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > 0);
+        let cuts_any = || choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > 0);
         // Garbage in index segments is counted nowhere, and only a checkpoint collects it.
-        let is_last_resort = || shared.now >= self.next_for_index && shared.is_first_waiter_blocked();
+        let is_last_resort = || context.now >= self.next_for_index && context.is_first_waiter_blocked();
         beyond == 0 && ((window > 2 && cuts_any()) || is_last_resort())
     }
 
     /// Whether the log is longer than usual, and half of the usual length could go. That is looked into once for each new segment.
-    fn is_due_for_start(&mut self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
-        let (usual, begun): (usize, u64) = (shared.window_segments_usual(), shared.log.segments_begun());
-        shared.log.window_len() > usual
-            && usual < shared.window_segments_max()
+    fn is_due_for_start(&mut self, context: &DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
+        let (usual, begun): (usize, u64) = (context.window_segments_usual(), context.log.segments_begun());
+        context.log.window_len() > usual
+            && usual < context.window_segments_max()
             && std::mem::replace(&mut self.held_at, begun) != begun
-            && choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal + 1 >= usual / 2)
+            && choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal + 1 >= usual / 2)
     }
 
     /// Whether blocks would leave the log that are to be put in order. Sees to it that they will.
-    fn is_due_for_order(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
-        if !shared.disorder.is_held_by_log {
+    fn is_due_for_order(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
+        if !context.defrag.is_held_by_log {
             return false;
         }
-        let log = &mut shared.log;
+        let log = &mut context.log;
         if let Some(begun) = self.order_waits_for {
             let is_there = log.segments_begun() >= begun && log.beginning(log.window_len() - 1).is_some();
             if !is_there {
                 return false;
             }
             self.order_waits_for = None;
-            let frees_any = choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > 0);
-            shared.disorder.is_held_by_log = frees_any;
+            let frees_any = choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > 0);
+            context.defrag.is_held_by_log = frees_any;
             return frees_any;
         }
-        if shared.now >= self.next_for_order && log.free_segments_count() > shared.ledger.low() {
-            self.next_for_order = shared.now.after(ORDER_PAUSE);
+        if context.now >= self.next_for_order && log.free_segments_count() > context.ledger.low() {
+            self.next_for_order = context.now.after(ORDER_PAUSE);
             self.order_waits_for = Some(log.segments_begun() + 1);
             log.end_segment();
         }
@@ -228,20 +228,22 @@ impl Checkpoints {
     }
 
     /// The moment T.
-    fn begin(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>) {
-        let Some(Beginning { ordinal, begins }) = choose_beginning(shared, replicas.groups) else {
+    fn begin(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>) {
+        let Some(Beginning { ordinal, begins }) = choose_beginning(context, replicas.groups) else {
             return;
         };
-        (self.is_wanted, shared.wants_checkpoint) = (false, false);
-        shared.disorder.is_held_by_log = false;
-        self.begun_at = shared.log.segments_begun();
+        (self.is_wanted, context.wants_checkpoint) = (false, false);
+        context.defrag.is_held_by_log = false;
+        self.begun_at = context.log.segments_begun();
         let (generation, index): (u64, &mut Index) = (self.generation + 1, &mut self.index);
-        index.funds.begin(shared);
-        let listing: Listing = index.sweep.plan(shared, |entries| {
-            index.funds.afford(shared, &index.head, (entries * LEAF_BYTES) as u64)
+        index.reservation.begin(context);
+        let listing: Listing = index.sweep.plan(context, |entries| {
+            index
+                .reservation
+                .afford(context, &index.head, (entries * LEAF_BYTES) as u64)
         });
-        let is_repair: bool = shared.checkpointed.is_damaged;
-        shared.checkpointed.begin(generation);
+        let is_repair: bool = context.checkpointed.is_damaged;
+        context.checkpointed.begin(generation);
         let catching_up: Vec<CatchingUp> = replicas.groups.values().filter_map(Group::catching_up).collect();
         let plan: Plan = Plan {
             generation,
@@ -252,16 +254,16 @@ impl Checkpoints {
                 || index.sweep.directory.is_some()
                 || !catching_up.is_empty(),
         };
-        let mut lost: Vec<LostReplica> = shared.repairs.lost.save();
-        lost.retain(|_| !mutated!(shared.seeded, LossNotStored));
-        let log = &shared.log;
+        let mut lost: Vec<LostReplica> = context.repairs.lost.save();
+        lost.retain(|_| !mutated!(context.seeded, LossNotStored));
+        let log = &context.log;
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
         let mut table = Table {
             next_sequence: log.next_sequence(),
             vouches: true,
             catching_up,
             lost,
-            counts: counts::at_present(shared, replicas.groups, listing != Listing::InTable),
+            counts: counts::at_present(context, replicas.groups, listing != Listing::InTable),
             dropped: replicas
                 .dropped
                 .iter()
@@ -270,102 +272,102 @@ impl Checkpoints {
             ..Table::default()
         };
         let (patch_slots_max, mut since): (usize, BTreeMap<GroupId, u64>) =
-            (shared.pager.patch_slots_max(), BTreeMap::new());
+            (context.pager.patch_slots_max(), BTreeMap::new());
         for (number, group) in replicas.groups.iter_mut() {
             table.groups.push(group.to_table(is_before));
             since.insert(*number, group.map_mut().freeze(generation));
             group.map_mut().allow_patches(patch_slots_max);
-            shared.pager.weigh(group.map_mut());
+            context.pager.weigh(group.map_mut());
         }
         index.sweep.begin(listing, since);
-        let mut unused: BTreeSet<u32> = self.lifeless(shared).into_iter().collect();
-        if mutated!(shared.seeded, FreedBeforeDurable) {
+        let mut unused: BTreeSet<u32> = self.lifeless(context).into_iter().collect();
+        if mutated!(context.seeded, FreedBeforeDurable) {
             std::mem::take(&mut unused)
                 .into_iter()
-                .for_each(|segment| shared.retire_segment(segment));
+                .for_each(|segment| context.retire_segment(segment));
         }
-        shared.retired.begin();
-        self.under = Some(Writer::new(shared, plan, table, unused));
+        context.retired.begin();
+        self.under = Some(Writer::new(context, plan, table, unused));
     }
 
     /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
     /// checkpoint before.
-    fn lifeless(&self, shared: &Shared) -> Vec<u32> {
-        let cold = shared.cold_segment;
-        let lifeless = shared.segments.without_life().into_iter();
+    fn lifeless(&self, context: &DiskContext) -> Vec<u32> {
+        let cold = context.cold_segment;
+        let lifeless = context.segments.without_life().into_iter();
         lifeless.filter(|segment| Some(*segment) != cold).collect()
     }
 
     /// A write has ended well. Says whether it was one of a checkpoint.
-    pub(crate) fn written(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, io: IoId) -> bool {
+    pub(crate) fn written(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, io: IoId) -> bool {
         let Some(under) = self.under.as_mut().filter(|under| under.is_waiting_for(io)) else {
             return false;
         };
-        if under.written(shared, replicas.groups)
+        if under.written(context, replicas.groups)
             && let Some(under) = self.under.take()
         {
-            self.install(shared, replicas, &under);
+            self.install(context, replicas, &under);
         }
         true
     }
 
     /// The checkpoint is durable: what only the one before named may go.
-    fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: &Writer) {
+    fn install(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, under: &Writer) {
         self.generation = under.plan.generation;
-        shared
+        context
             .checkpointed
             .set(self.generation, &under.chunks, under.table.directory.as_ref());
-        shared.checkpointed.origin = Some(LogOrigin::new(under.plan.begins, &under.table));
-        self.next_for_index = shared.now.after(INDEX_PAUSE);
-        let cut = shared.log.begin_at(under.plan.begins);
-        let sequence = shared.log.next_sequence();
-        shared.segments.cut_off(&cut, sequence);
-        if shared
+        context.checkpointed.origin = Some(LogOrigin::new(under.plan.begins, &under.table));
+        self.next_for_index = context.now.after(INDEX_PAUSE);
+        let cut = context.log.begin_at(under.plan.begins);
+        let sequence = context.log.next_sequence();
+        context.segments.cut_off(&cut, sequence);
+        if context
             .damaged_frame
-            .take_if(|first| !shared.log.has_frame(*first))
+            .take_if(|first| !context.log.has_frame(*first))
             .is_some()
         {
-            tracing::info!(disk = %shared.config.disk, "the log is cut past its damaged header");
+            tracing::info!(disk = %context.config.disk, "the log is cut past its damaged header");
         }
-        let retired: RetiredMaps = std::mem::take(&mut shared.retired);
+        let retired: RetiredMaps = std::mem::take(&mut context.retired);
         for group in under.table.groups.iter().filter(|group| !retired.has(group.group)) {
             // One that was renewed since has another Raft log.
             if let Some(present) = replicas.groups.get_mut(&group.group)
                 && present.created_sequence == group.created_sequence
             {
-                present.count_kept(shared, group.begins_behind.index.get());
+                present.count_kept(context, group.begins_behind.index.get());
                 present.cut_log(group.begins_behind.index.get());
                 if let Some(transfer) = under.table.catching_up(group.group).and_then(|own| own.transfer) {
-                    present.transfer_stored(shared, &transfer);
+                    present.transfer_stored(context, &transfer);
                 }
             }
         }
         // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
         for segment in &under.unused {
-            if !shared.discarded.has_pages_in(*segment) {
-                shared.retire_segment(*segment);
+            if !context.discarded.has_pages_in(*segment) {
+                context.retire_segment(*segment);
             }
         }
-        shared.discarded.take_over(&shared.segments, retired);
+        context.discarded.take_over(&context.segments, retired);
         let report = CheckpointReport {
             generation: self.generation,
             pages: under.pages,
             bytes: under.bytes,
             segments_freed: under.unused.len() as u64,
         };
-        shared.report(Report::Checkpointed(report));
+        context.report(Report::Checkpointed(report));
     }
 }
 
 /// Whether a checkpoint would cut a damaged header off the log. Sees to it that one will.
-fn is_due_for_damage(shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
-    let Some(damaged) = shared.damaged_frame.map(|first| shared.log.ordinal_of(first)) else {
+fn is_due_for_damage(context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
+    let Some(damaged) = context.damaged_frame.map(|first| context.log.ordinal_of(first)) else {
         return false;
     };
-    if damaged + 1 == shared.log.window_len() && shared.log.free_segments_count() >= shared.ledger.reserve() {
-        shared.log.end_segment();
+    if damaged + 1 == context.log.window_len() && context.log.free_segments_count() >= context.ledger.reserve() {
+        context.log.end_segment();
     }
-    choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > damaged)
+    choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > damaged)
 }
 
 /// Where a log may begin.
@@ -376,23 +378,23 @@ struct Beginning {
 }
 
 /// The start of the segment at which the log may begin once the state as it is now is durable.
-fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Option<Beginning> {
-    let log = &shared.log;
+fn choose_beginning(context: &DiskContext, groups: &BTreeMap<GroupId, Group>) -> Option<Beginning> {
+    let log = &context.log;
     // A start looks in the log for the record that a replica begins with. A checkpoint that was durable before that would take away
     // what the replica was until then, or what it promised.
     if !groups.values().all(|group| log.is_durable(group.created_sequence)) {
         return None;
     }
     // Writers wait, or are about to: nothing is kept for who is behind.
-    let is_pressing: bool = shared.is_pressed();
-    let is_for_order = shared.disorder.is_held_by_log && !is_pressing && shared.damaged_frame.is_none();
+    let is_pressing: bool = context.is_pressed();
+    let is_for_order = context.defrag.is_held_by_log && !is_pressing && context.damaged_frame.is_none();
     // The segments that stay for followers that may come to lack them, and for those that do.
     let (kept, kept_if_lacked): (usize, usize) = match (is_pressing, is_for_order) {
         (true, _) => (1, 1),
         (false, true) => (0, log.window_len()),
-        (false, false) => (shared.window_segments_usual() / 2, shared.window_segments_max() / 2),
+        (false, false) => (context.window_segments_usual() / 2, context.window_segments_max() / 2),
     };
-    let past_damage: Option<usize> = shared.damaged_frame.map(|first| log.ordinal_of(first) + 1);
+    let past_damage: Option<usize> = context.damaged_frame.map(|first| log.ordinal_of(first) + 1);
     let keeping = |kept: usize| log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
     let ordinal = |offset: u64| log.ordinal(offset).unwrap_or(0);
     let needed = groups.values().filter_map(Group::oldest_frame_needed);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::pager::Unseen;
 use crate::group::Group;
 use crate::time::Timestamp;
@@ -28,8 +28,8 @@ impl Flattener {
     }
 
     /// The group has changed.
-    pub(crate) fn note(&mut self, shared: &Shared, number: GroupId, group: &Group) {
-        if group.is_to_fill(shared) {
+    pub(crate) fn note(&mut self, context: &DiskContext, number: GroupId, group: &Group) {
+        if group.is_to_fill(context) {
             self.due.insert(number);
         }
     }
@@ -44,18 +44,22 @@ impl Flattener {
     }
 
     /// Takes the turns that are due; gives the groups that have something new to do.
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) -> BTreeSet<GroupId> {
+    pub(crate) fn step(
+        &mut self,
+        context: &mut DiskContext,
+        groups: &mut BTreeMap<GroupId, Group>,
+    ) -> BTreeSet<GroupId> {
         let mut begun = BTreeSet::new();
         // Those that need leaves which are evicted: in the next turn.
         let mut later = BTreeSet::new();
-        while shared.now >= self.next {
+        while context.now >= self.next {
             let behind = self.due.range(self.last.next()..).next();
             let Some(number) = behind.or_else(|| self.due.first()).copied() else {
                 break;
             };
             self.due.remove(&number);
             self.last = number;
-            let Some(group) = groups.get(&number).filter(|group| group.is_to_fill(shared)) else {
+            let Some(group) = groups.get(&number).filter(|group| group.is_to_fill(context)) else {
                 continue;
             };
             let plan = match group.plan_fill(groups) {
@@ -63,7 +67,7 @@ impl Flattener {
                 Err(Unseen::Refused(_)) => None,
                 Err(Unseen::Evicted(of, missing)) => {
                     if let Some(source) = groups.get(&of) {
-                        shared.load(of, source.map(), missing);
+                        context.load(of, source.map(), missing);
                     }
                     later.insert(number);
                     continue;
@@ -71,12 +75,12 @@ impl Flattener {
             };
             let bytes = plan.as_ref().map_or(0, |plan| plan.bytes());
             if let Some(group) = groups.get_mut(&number) {
-                group.begin_fill(shared, plan);
+                group.begin_fill(context, plan);
                 begun.insert(number);
             }
-            let rate = shared.config.limits.flatten_rate;
+            let rate = context.config.limits.flatten_rate;
             if let Some(nanos) = bytes.saturating_mul(1_000_000_000).checked_div(rate) {
-                self.next = self.next.max(shared.now).after(Duration::from_nanos(nanos));
+                self.next = self.next.max(context.now).after(Duration::from_nanos(nanos));
             }
         }
         self.due.extend(later);

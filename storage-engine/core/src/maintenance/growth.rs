@@ -15,7 +15,7 @@ use cairn_api::units::BLOCK_SIZE;
 use cairn_format::superblock::{Geometry, Superblock, second_copy_offset};
 
 use super::scrub::superblocks::SuperblockScrub;
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{CommandError, CommandId, CommandReply, DiskFault, Effect, IoId};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,14 +39,14 @@ pub(crate) struct Growth(Option<Attempt>);
 impl Growth {
     pub(crate) fn begin(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         scrub: &mut SuperblockScrub,
         command: CommandId,
         device_bytes: u64,
     ) {
         let Some(before) = scrub.suspend() else {
             return refuse(
-                shared,
+                context,
                 command,
                 "its superblocks are being checked or written".to_owned(),
             );
@@ -54,11 +54,11 @@ impl Growth {
         let Some(grown) = before.grown(device_bytes) else {
             scrub.resume(before);
             return match before.device_size == device_bytes {
-                true => shared.end_command(command, Ok(CommandReply::Done)),
-                false => refuse(shared, command, format!("it cannot have {device_bytes} bytes")),
+                true => context.end_command(command, Ok(CommandReply::Done)),
+                false => refuse(context, command, format!("it cannot have {device_bytes} bytes")),
             };
         };
-        shared.read(second_copy_offset(device_bytes), BLOCK_SIZE, ReadPurpose::DeviceEnd);
+        context.read(second_copy_offset(device_bytes), BLOCK_SIZE, ReadPurpose::DeviceEnd);
         self.0 = Some(Attempt {
             command,
             before,
@@ -67,48 +67,53 @@ impl Growth {
         });
     }
 
-    pub(crate) fn read(&mut self, shared: &mut Shared, scrub: &mut SuperblockScrub, result: &Result<Bytes, DiskFault>) {
+    pub(crate) fn read(
+        &mut self,
+        context: &mut DiskContext,
+        scrub: &mut SuperblockScrub,
+        result: &Result<Bytes, DiskFault>,
+    ) {
         let Some(mut attempt) = self.0.take() else { return };
         if let Err(fault) = result {
             scrub.resume(attempt.before);
-            return refuse(shared, attempt.command, format!("its new end cannot be read: {fault}"));
+            return refuse(context, attempt.command, format!("its new end cannot be read: {fault}"));
         }
-        attempt.step = Step::SecondCopy(attempt.write(shared, second_copy_offset(attempt.grown.device_size)));
+        attempt.step = Step::SecondCopy(attempt.write(context, second_copy_offset(attempt.grown.device_size)));
         self.0 = Some(attempt);
     }
 
     /// A write has ended well. Returns whether it was one of these.
-    pub(crate) fn written(&mut self, shared: &mut Shared, scrub: &mut SuperblockScrub, io: IoId) -> bool {
+    pub(crate) fn written(&mut self, context: &mut DiskContext, scrub: &mut SuperblockScrub, io: IoId) -> bool {
         if let Some(attempt) = self.0.as_mut().filter(|own| own.step == Step::SecondCopy(io)) {
-            attempt.step = Step::FirstCopy(attempt.write(shared, 0));
+            attempt.step = Step::FirstCopy(attempt.write(context, 0));
             return true;
         }
         let Some(attempt) = self.0.take_if(|own| own.step == Step::FirstCopy(io)) else {
             return false;
         };
         scrub.resume(attempt.grown);
-        take_segments(shared, attempt.grown.geometry);
-        shared.end_command(attempt.command, Ok(CommandReply::Done));
+        take_segments(context, attempt.grown.geometry);
+        context.end_command(attempt.command, Ok(CommandReply::Done));
         true
     }
 }
 
 impl Attempt {
-    fn write(&self, shared: &mut Shared, offset: u64) -> IoId {
-        let (io, buffers): (IoId, Vec<Bytes>) = (shared.io.next(), vec![self.grown.encode()]);
-        shared.effects.push(Effect::Write { io, offset, buffers });
+    fn write(&self, context: &mut DiskContext, offset: u64) -> IoId {
+        let (io, buffers): (IoId, Vec<Bytes>) = (context.io.next(), vec![self.grown.encode()]);
+        context.effects.push(Effect::Write { io, offset, buffers });
         io
     }
 }
 
-fn refuse(shared: &mut Shared, command: CommandId, reason: String) {
-    shared.end_command(command, Err(CommandError::Refused(reason)));
+fn refuse(context: &mut DiskContext, command: CommandId, reason: String) {
+    context.end_command(command, Err(CommandError::Refused(reason)));
 }
 
-fn take_segments(shared: &mut Shared, geometry: Geometry) {
-    shared.config.geometry = geometry;
-    shared.log.grow(geometry);
-    shared.segments.grow(geometry);
-    shared.renew_limits();
-    shared.checkpointed.request();
+fn take_segments(context: &mut DiskContext, geometry: Geometry) {
+    context.config.geometry = geometry;
+    context.log.grow(geometry);
+    context.segments.grow(geometry);
+    context.renew_limits();
+    context.checkpointed.request();
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::Group;
 use crate::map::LEAF_SLOTS;
 use crate::time::Timestamp;
@@ -48,8 +48,8 @@ impl Merger {
     }
 
     /// Takes the step that is due.
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) {
-        let now = shared.now;
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &mut BTreeMap<GroupId, Group>) {
+        let now = context.now;
         if self.groups.is_empty() || now < self.next {
             return;
         }
@@ -58,7 +58,7 @@ impl Merger {
             return;
         };
         let group = groups.get_mut(&number);
-        let Some(has_more) = group.map_or(Some(false), |group| group.merge_step(shared, STEP_SLOTS)) else {
+        let Some(has_more) = group.map_or(Some(false), |group| group.merge_step(context, STEP_SLOTS)) else {
             // It is this group's turn until its leaves are here, and they stay for it.
             return;
         };

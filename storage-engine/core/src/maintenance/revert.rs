@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::Group;
 use crate::time::Timestamp;
 
@@ -22,8 +22,8 @@ pub(crate) struct Reverter {
 
 impl Reverter {
     /// The group has changed.
-    pub(crate) fn note(&mut self, shared: &Shared, number: GroupId, group: &Group) {
-        if group.is_to_revert(shared) {
+    pub(crate) fn note(&mut self, context: &DiskContext, number: GroupId, group: &Group) {
+        if group.is_to_revert(context) {
             self.due.insert(number);
         }
     }
@@ -33,19 +33,19 @@ impl Reverter {
     }
 
     /// Takes the step that is due, and returns the group that has to be driven.
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) -> Option<GroupId> {
-        if self.due.is_empty() || shared.now < self.next {
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &mut BTreeMap<GroupId, Group>) -> Option<GroupId> {
+        if self.due.is_empty() || context.now < self.next {
             return None;
         }
         let number: GroupId = *self.due.range(self.last.next()..).next().or_else(|| self.due.first())?;
-        let group: Option<&mut Group> = groups.get_mut(&number).filter(|group| group.is_to_revert(shared));
-        if group.is_some_and(|group| !group.revert_step(shared)) {
+        let group: Option<&mut Group> = groups.get_mut(&number).filter(|group| group.is_to_revert(context));
+        if group.is_some_and(|group| !group.revert_step(context)) {
             // Leaves stay in memory only if they are asked for in every turn.
 
             return None;
         }
         self.due.remove(&number);
-        (self.last, self.next) = (number, shared.now.after(PAUSE));
+        (self.last, self.next) = (number, context.now.after(PAUSE));
         Some(number)
     }
 }

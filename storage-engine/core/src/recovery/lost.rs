@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{GroupId, ReplicaId, Term};
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{GroupSpec, GroupStatus};
 use crate::group::{Group, Recovered};
 use crate::membership::Membership;
@@ -66,7 +66,7 @@ impl LostReplicas {
     }
 
     /// Each as a replica that has nothing, with what is wrong with the disk.
-    pub(super) fn statuses(self, shared: &Shared) -> Result<Vec<(GroupStatus, String)>, String> {
+    pub(super) fn statuses(self, context: &DiskContext) -> Result<Vec<(GroupStatus, String)>, String> {
         let status = |Lost {
                           spec,
                           replica,
@@ -76,12 +76,12 @@ impl LostReplicas {
                           ..
                       }: Lost| {
             let empty: Group =
-                Group::start(Recovered::empty(spec, replica), false, shared).map_err(|error| error.to_string())?;
+                Group::start(Recovered::empty(spec, replica), false, context).map_err(|error| error.to_string())?;
             Ok((
                 GroupStatus {
                     term,
                     membership,
-                    ..empty.status(shared)
+                    ..empty.status(context)
                 },
                 what,
             ))

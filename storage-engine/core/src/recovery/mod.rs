@@ -32,7 +32,7 @@ use crate::disk::space::anchors::Anchors;
 use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::head::ChunkPlace;
 use crate::disk::space::segments::{Role, Segments};
-use crate::disk::{IoNumbers, MapFootprint, Shared};
+use crate::disk::{DiskContext, IoNumbers, MapFootprint};
 use crate::maintenance::checkpoint::{Checkpoints, Sweep};
 use crate::time::Timestamp;
 
@@ -72,7 +72,7 @@ pub(crate) struct Recovering {
 /// What was read, ready to run.
 pub(crate) struct Ready {
     pub(crate) anchors: Anchors,
-    pub(crate) shared: Shared,
+    pub(crate) context: DiskContext,
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) dropped: BTreeMap<GroupId, ReplicaId>,
     /// The replicas of which a page is lost, with what is wrong with the disk.
@@ -177,9 +177,9 @@ impl Recovering {
             checkpoints.go_on_in(segment, segments.epoch(segment), block + u64::from(blocks));
         }
         let log = log_from(config, seeded, tail);
-        let mut shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
-        (shared.checkpointed, shared.repairs.lost) = (checkpointed, reading.lost_blocks);
-        shared.recall_suspects(reading.segment_count);
+        let mut context = DiskContext::new(config.clone(), seeded, log, footprint, now, self.io);
+        (context.checkpointed, context.repairs.lost) = (checkpointed, reading.lost_blocks);
+        context.recall_suspects(reading.segment_count);
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,
@@ -189,11 +189,11 @@ impl Recovering {
             rows,
             groups: recovered.keys().copied().collect(),
         };
-        let (groups, merger) = start_all(recovered, &shared)?;
+        let (groups, merger) = start_all(recovered, &context)?;
         Ok(Ready {
-            lost: lost.statuses(&shared)?,
+            lost: lost.statuses(&context)?,
             anchors,
-            shared,
+            context,
             groups,
             dropped,
             checkpoints,
@@ -295,11 +295,11 @@ impl Reading {
 
 fn start_all(
     recovered: BTreeMap<GroupId, Recovered>,
-    shared: &Shared,
+    context: &DiskContext,
 ) -> Result<(BTreeMap<GroupId, Group>, Merger), String> {
-    let (mut groups, mut merger): (BTreeMap<GroupId, Group>, Merger) = (BTreeMap::new(), Merger::new(shared.now));
+    let (mut groups, mut merger): (BTreeMap<GroupId, Group>, Merger) = (BTreeMap::new(), Merger::new(context.now));
     for (number, found) in recovered {
-        let group: Group = Group::start(found, false, shared).map_err(|error| error.to_string())?;
+        let group: Group = Group::start(found, false, context).map_err(|error| error.to_string())?;
         merger.note(number, &group);
         groups.insert(number, group);
     }

@@ -19,7 +19,7 @@ use file::Rotated;
 pub(crate) use read::newest;
 
 /// How long a call waits for its line to be written.
-const WRITE_PATIENCE: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Where the audit log is, and how much of it is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +52,7 @@ impl AuditLog {
     /// A line that cannot be written must not keep anybody from mending the disk that it cannot be written to.
     fn write(&self, line: &Value) {
         let (file, text): (Arc<Mutex<Rotated>>, String) = (Arc::clone(&self.file), format!("{line}\n"));
-        let written = self.worker.run(WRITE_PATIENCE, move || {
+        let written = self.worker.run(WRITE_TIMEOUT, move || {
             if let Err(error) = file.lock().unwrap_or_else(PoisonError::into_inner).write(&text) {
                 tracing::error!(%error, line = text.trim_end(), "the audit log cannot be written");
             }

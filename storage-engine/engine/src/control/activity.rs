@@ -16,14 +16,14 @@ use crate::peers::gather;
 use crate::state::Engine;
 
 /// How long an engine may take to tell what it has in memory, and to read its audit log.
-const ACTIVITY_PATIENCE: Duration = Duration::from_secs(1);
-const CHANGES_PATIENCE: Duration = Duration::from_secs(5);
+const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(1);
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGES_DEFAULT: u32 = 100;
 const CHANGES_MAX: u32 = 1000;
 
 /// Of all engines that answer.
 pub(super) async fn get(engine: &Arc<Engine>, request: &Request<api::GetActivityRequest>) -> api::Activity {
-    let others = gather::others(engine, request, ACTIVITY_PATIENCE, |mut client, request| {
+    let others = gather::others(engine, request, ACTIVITY_TIMEOUT, |mut client, request| {
         Box::pin(async move { client.get_activity(request).await })
     });
     let told = others.await.into_iter().filter_map(|(_, told)| told);
@@ -105,14 +105,12 @@ pub(super) async fn changes(
     };
     let (config, length): (_, usize) = (engine.config.audit.clone(), wanted.entries_max as usize);
     let own = tokio::task::spawn_blocking(move || config.map(|config| audit::newest(&config, &wanted)).transpose());
-    let others = gather::others(engine, request, CHANGES_PATIENCE, |mut client, request| {
+    let others = gather::others(engine, request, CHANGES_TIMEOUT, |mut client, request| {
         Box::pin(async move { client.list_changes(request).await })
     });
     let (others, mut reply) = (others.await, api::ListChangesReply::default());
     // An audit log on a filesystem that hangs is like none.
-    let own = tokio::time::timeout(CHANGES_PATIENCE, own)
-        .await
-        .unwrap_or(Ok(Ok(None)));
+    let own = tokio::time::timeout(CHANGES_TIMEOUT, own).await.unwrap_or(Ok(Ok(None)));
     match own.map_err(|error| Status::internal(error.to_string()))? {
         Ok(Some(changes)) => reply.changes = changes,
         Ok(None) => reply.silent.push(engine.config.name.clone()),

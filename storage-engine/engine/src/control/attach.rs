@@ -10,10 +10,10 @@ use cairn_api::control as api;
 use cairn_api::ids::Epoch;
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_core::event::Handing;
+use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
-pub(super) use crate::peers::handing::{hand, holder_words};
+pub(super) use crate::peers::attachment::{hand, holder_words};
 use crate::peers::survey::{Survey, survey};
 use crate::peers::{lookup, route, volume_state};
 use crate::state::Engine;
@@ -97,11 +97,11 @@ pub(super) async fn attach(
         volume_state::admit(engine, &catalogue, &request.name, Operation::Attach).await?;
         super::sharing::require_unshared(engine, volume).await?;
     }
-    let handing = before.map_or_else(
-        || Handing::take(client, request.force),
-        |before| Handing::resume(client, before),
+    let change = before.map_or_else(
+        || AttachmentChange::take(client, request.force),
+        |before| AttachmentChange::resume(client, before),
     );
-    let epoch: Epoch = match hand(engine, volume, handing).await {
+    let epoch: Epoch = match hand(engine, volume, change).await {
         Err(refusal) if before.is_none() && refusal.code() == tonic::Code::FailedPrecondition => {
             let held: Option<ClientId> = successor(engine, &catalogue, volume, client).await;
             return Err(held.map_or(refusal, |held| outdated(request, held.generation())));
@@ -152,7 +152,7 @@ pub(crate) async fn renew(
     client: ClientId,
     export: &str,
 ) -> Result<(), Status> {
-    hand(engine, volume, Handing::resume(client, client)).await?;
+    hand(engine, volume, AttachmentChange::resume(client, client)).await?;
     if let Some(name) = client_in(export) {
         engine.clients.note(name);
     }
@@ -166,12 +166,12 @@ pub(super) async fn detach(
     request: &api::DetachVolumeRequest,
 ) -> Result<u64, Status> {
     if request.client.is_empty() {
-        let epoch = hand(engine, volume, Handing::detach(request.force)).await?;
+        let epoch = hand(engine, volume, AttachmentChange::detach(request.force)).await?;
         return Ok(epoch.get());
     }
     let client = ClientId::new(&request.client, request.generation)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    match hand(engine, volume, Handing::give_back(client)).await {
+    match hand(engine, volume, AttachmentChange::give_back(client)).await {
         Ok(epoch) => Ok(epoch.get()),
         // It does not have the volume any more: there is nothing to give back.
         Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(0),

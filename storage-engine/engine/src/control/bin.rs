@@ -14,7 +14,7 @@ use tonic::Status;
 use super::{settings, sharing};
 use crate::clock::now_unix_s;
 use crate::peers::purge::{entry, item};
-use crate::peers::{route, rules, volume_state};
+use crate::peers::{feature_gates, route, volume_state};
 use crate::state::Engine;
 
 /// A creation or a restore could not be completed in the bin.
@@ -40,12 +40,12 @@ pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord
         engine.config.bin_retention_s
     };
     stay_for(volume, volume.policy.protection.bin_s.unwrap_or(default))
-        .filter(|_| rules::are_known(engine, catalogue, Feature::Undo))
+        .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
 }
 
 /// For a volume that must not be deleted otherwise.
 pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
-    rules::catalogue_with(engine, Feature::Undo).await?;
+    feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let choices: [u64; 3] = [
         volume.policy.protection.bin_s.unwrap_or(0),
         engine.config.bin_retention_s,
@@ -76,7 +76,7 @@ pub(super) async fn undelete(
     engine: &Arc<Engine>,
     request: api::UndeleteRequest,
 ) -> Result<api::UndeleteReply, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     // The deletion has ended an export or a shared attachment only in the catalogue. Without a quorum, the next attachment does this.
     if let Some(volume) = catalogue
         .volumes
@@ -94,7 +94,7 @@ pub(super) async fn undelete(
 
 /// On the meta leader.
 pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let group: GroupId = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
         .await?
         .group;

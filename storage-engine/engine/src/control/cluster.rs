@@ -13,7 +13,7 @@ use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 /// How long a name may take to be resolved.
-const NAME_PATIENCE: Duration = Duration::from_secs(1);
+const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The catalogue, and what each engine says of itself now.
 pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) -> Result<api::ClusterStatus, Status> {
@@ -103,7 +103,7 @@ async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::N
 
 /// Whether a name leads anywhere, as seen from here.
 async fn is_resolved(address: &str) -> bool {
-    let found = tokio::time::timeout(NAME_PATIENCE, tokio::net::lookup_host(address)).await;
+    let found = tokio::time::timeout(NAME_TIMEOUT, tokio::net::lookup_host(address)).await;
     found.is_ok_and(|found| found.is_ok_and(|mut all| all.next().is_some()))
 }
 

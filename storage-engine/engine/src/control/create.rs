@@ -30,11 +30,11 @@ use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_byt
 use super::{clones, hung, moves, overcommit, restore, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{convert, observe, pools, rules, survey};
+use crate::peers::{convert, feature_gates, observe, pools, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between two looks. A creation takes about 100 ms.
 const PAUSE: Duration = Duration::from_millis(20);
 /// After so long somebody may be away, and engines are asked.
@@ -49,7 +49,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
     let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
     let terms: Terms = terms::of_creation(engine, &mut request).await?;
     if request.strict_spread {
-        rules::catalogue_with_permits(engine).await?;
+        feature_gates::catalogue_with_permits(engine).await?;
     }
     let mut turn: Option<Turn<'_>> = None;
     let plan = if !request.source_backup.is_empty() {
@@ -136,11 +136,11 @@ async fn policy(
     } else {
         Feature::Tenancy
     };
-    if !rules::are_known(engine, &engine.meta.view(), needed) {
+    if !feature_gates::are_known(engine, &engine.meta.view(), needed) {
         if policy == VolumePolicy::default() {
             return Ok(None);
         }
-        rules::catalogue_with(engine, needed).await?;
+        feature_gates::catalogue_with(engine, needed).await?;
     }
     Ok(Some(VolumePolicy {
         settled_pool: Some(volume.pool.clone()),
@@ -157,7 +157,7 @@ async fn policy(
 
 /// Stores pool and count. During an upgrade, or after a crash before this, the planner takes them from where the replicas are.
 async fn record(engine: &Engine, group: GroupId, volume: &NewVolume, restore_bytes: u64) -> Result<(), Status> {
-    if rules::are_known(engine, &engine.meta.view(), Feature::Placement) {
+    if feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
         let command = PlacementCommand::Record {
             group,
             pool: volume.pool.clone(),
@@ -326,7 +326,7 @@ pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Res
             .volumes
             .get(&group)
             .ok_or_else(|| Status::not_found("the volume was deleted meanwhile"))?;
-        let is_over = volume.deleting || begun.elapsed() >= PATIENCE;
+        let is_over = volume.deleting || begun.elapsed() >= TIMEOUT;
         let is_there = clones::is_there(&view, volume);
         let is_late = begun.elapsed() >= USUAL_MAX;
         // Engines are asked only when all of it is made, or that takes long: a hundred creations at once would keep them busy with questions.

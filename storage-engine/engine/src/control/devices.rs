@@ -29,9 +29,9 @@ use crate::state::Engine;
 use crate::state::channels::Client;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the reply waits for the catalogue to hear of another pool.
-const REGISTER_PATIENCE: Duration = Duration::from_secs(3);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The engine that a request is for, if that is another one.
@@ -39,7 +39,7 @@ pub(super) fn other_engine<T>(engine: &Engine, request: &Request<T>, node: &str)
     if node.is_empty() || node == engine.config.name {
         return Ok(None);
     }
-    if route::was_passed_on(request) {
+    if route::was_forwarded(request) {
         return Err(Status::failed_precondition(format!(
             "engine '{}' answers at the address of node '{node}'",
             engine.config.name
@@ -272,7 +272,7 @@ async fn change_pool(
 
 /// Waits a little for the catalogue to have the disk in this pool, so that the next command can use it.
 async fn until_registered(engine: &Engine, disk: DiskId, pool: &str) {
-    let deadline: Instant = Instant::now() + REGISTER_PATIENCE;
+    let deadline: Instant = Instant::now() + REGISTER_TIMEOUT;
     let is_known = || engine.meta.view().disk(disk).is_some_and(|known| known.pool == pool);
     while engine.cluster().is_some() && !is_known() && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
@@ -388,7 +388,7 @@ fn own(engine: &Engine, label: Option<&DiskLabel>) -> Option<DiskView> {
 
 /// The disk once it serves, or as it is after a while. Without a cluster it waits for one.
 async fn wait(engine: &Engine, disk: DiskId) -> api::Disk {
-    let deadline = Instant::now() + START_PATIENCE;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let views: Vec<DiskView> = engine.disks.regions_of(disk);
         let is_coming = views

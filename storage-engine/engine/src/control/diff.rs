@@ -26,7 +26,7 @@ use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 /// How long a core may take for one part.
-const PART_PATIENCE: Duration = Duration::from_secs(5);
+const PART_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parts that wait for a slow receiver, each of at most some 100 KiB.
 const PARTS_WAITING: usize = 4;
 
@@ -39,7 +39,7 @@ pub(super) async fn diff(
     request: Request<api::DiffSnapshotsRequest>,
 ) -> Result<Response<DiffStream>, Status> {
     route::require_cluster(engine)?;
-    let was_passed_on = route::was_passed_on(&request);
+    let was_forwarded = route::was_forwarded(&request);
     let request = request.into_inner();
     let has = |known: &Catalogue| {
         let volume: Option<&VolumeRecord> = known.volume_or_kept(&request.volume);
@@ -56,7 +56,7 @@ pub(super) async fn diff(
             request,
         )));
     }
-    if was_passed_on {
+    if was_forwarded {
         return Err(Status::unavailable(format!(
             "engine '{}' has no replica of volume '{}' with these snapshots",
             engine.config.name, volume.name
@@ -84,7 +84,7 @@ pub(super) async fn data_bytes(engine: &Arc<Engine>, volume: &str, snapshot: &st
         }
         Some(bytes)
     };
-    tokio::time::timeout(PART_PATIENCE, count).await.ok()?
+    tokio::time::timeout(PART_TIMEOUT, count).await.ok()?
 }
 
 /// What is asked of the core, if it makes sense.
@@ -146,7 +146,7 @@ async fn ask_for(engine: &Engine, disk: DiskId, wanted: ChangesRequest) -> Resul
     let unavailable = |why: String| Status::unavailable(format!("the changes cannot be listed: {why}"));
     let thread = engine.disks.thread_of(disk);
     let thread = thread.ok_or_else(|| unavailable(format!("disk {disk} does not serve")))?;
-    match ask(&thread, Command::Changes(wanted), PART_PATIENCE).await {
+    match ask(&thread, Command::Changes(wanted), PART_TIMEOUT).await {
         Ok(CommandReply::Changes(part)) => Ok(part),
         Ok(other) => Err(Status::internal(format!("the core answered changes with {other:?}"))),
         Err(error) => Err(unavailable(error.to_string())),
@@ -228,7 +228,7 @@ async fn from_another(
         let Ok(mut client) = engine.channels.client(&node.control_address) else {
             continue;
         };
-        match client.diff_snapshots(route::pass_on(request.clone())).await {
+        match client.diff_snapshots(route::forward(request.clone())).await {
             Ok(reply) => return Ok(Response::new(Box::pin(reply.into_inner()))),
             Err(status) => last = status,
         }

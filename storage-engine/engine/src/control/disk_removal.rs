@@ -12,12 +12,12 @@ use tonic::Status;
 
 use super::admission::{Turn, turn};
 use super::lost;
-use crate::peers::{convert, rules};
+use crate::peers::{convert, feature_gates};
 use crate::state::Engine;
 
 pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskRequest) -> Result<api::DiskRemoval, Status> {
     let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Placement).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Placement).await?;
     let regions: Vec<DiskId> = convert::regions_of(&catalogue, disk);
     if !catalogue.is_given_up(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
         return Err(Status::not_found(format!(

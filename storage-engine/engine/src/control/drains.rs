@@ -10,14 +10,14 @@ use tonic::Status;
 
 use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
-use crate::peers::{lookup, observe, rules};
+use crate::peers::{feature_gates, lookup, observe};
 use crate::state::Engine;
 
 /// Long enough for a reboot with an update of the firmware.
 const VALID_S_DEFAULT: u32 = 1800;
 
 async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
     Ok(lookup::node(&catalogue, asked)?.id)
 }
 

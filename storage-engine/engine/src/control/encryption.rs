@@ -14,13 +14,13 @@ use cairn_crypto::Owner;
 use tonic::Status;
 
 use crate::keys::{KeyError, Rewrapped, is_key_name};
-use crate::peers::rules;
+use crate::peers::feature_gates;
 use crate::peers::{convert, lookup, route};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 /// How long other engines may take to ask their key services.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(3);
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl From<KeyError> for Status {
     fn from(error: KeyError) -> Self {
@@ -66,7 +66,7 @@ pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
 /// Engines of earlier releases cannot read a record that names KMS.
 pub(super) async fn check_service(engine: &Engine, key: &WrappedKey) -> Result<(), Status> {
     if key.service == ServiceKind::Kms {
-        rules::catalogue_with(engine, Feature::Tenancy).await?;
+        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     }
     Ok(())
 }
@@ -256,7 +256,7 @@ async fn ask_others(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::Eng
         .map(|mut client| {
             spawn_boxed(async move {
                 let request = api::GetKeyStatusRequest { everywhere: false };
-                tokio::time::timeout(OTHERS_PATIENCE, client.get_key_status(request)).await
+                tokio::time::timeout(OTHERS_TIMEOUT, client.get_key_status(request)).await
             })
         })
         .collect();

@@ -24,7 +24,7 @@ use super::snapshots;
 use super::tenants::admit_snapshots;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{rules, volume_state};
+use crate::peers::{feature_gates, volume_state};
 use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 use crate::state::attempts::SnapshotAttempt;
@@ -32,7 +32,7 @@ use crate::state::freezes::Key;
 use crate::tasks::SpawnBoxed as _;
 
 /// Longer than the other engine waits, so that its reason arrives.
-const PATIENCE: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
+const TIMEOUT: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
 
 /// A volume and the node that has mounted it.
 struct Mounted {
@@ -190,7 +190,7 @@ async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, St
     };
     let reason: &str = match catalogue.nodes.values().find(is_own).cloned() {
         None => "its client is not a node of this cluster",
-        Some(_) if !rules::are_known(&engine, &catalogue, Feature::Undo) => "not all engines are upgraded",
+        Some(_) if !feature_gates::are_known(&engine, &catalogue, Feature::Undo) => "not all engines are upgraded",
         Some(node) => {
             return Ok(Mounted {
                 volume,
@@ -243,7 +243,7 @@ async fn ask(engine: &Engine, mounted: &Mounted, thaw: bool) -> Result<(), Statu
             .await
             .map(drop)
     };
-    timeout(PATIENCE, asked)
+    timeout(TIMEOUT, asked)
         .await
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("its engine does not answer")))
         .inspect_err(|status| {

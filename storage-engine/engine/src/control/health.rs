@@ -12,7 +12,7 @@ use cairn_catalogue::{Catalogue, NodeRecord};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::peers::{convert, data_probe, lookup, observe, rules};
+use crate::peers::{convert, data_probe, feature_gates, lookup, observe};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -40,7 +40,7 @@ fn findings<'a>(
 
 /// The vote and the planner's findings; no other engine is asked.
 pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
     Ok(describe(engine, &catalogue).await)
 }
 

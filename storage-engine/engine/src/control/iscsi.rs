@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::sharing::{acquire, by_id, commit, fence, granted};
-use crate::peers::{lookup, rules, volume_state};
+use crate::peers::{feature_gates, lookup, volume_state};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
@@ -63,7 +63,7 @@ pub(super) async fn export(
     engine: &Arc<Engine>,
     request: api::ExportVolumeRequest,
 ) -> Result<api::IscsiTarget, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Sharing).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Sharing).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if request.remove {
         fence(

@@ -60,7 +60,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
 use crate::peers::{catalogue_watch, changed};
-use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey, traffic};
+use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report, route, survey, traffic};
 use crate::reconcile::{hold, init, join, openings, repairs};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -183,14 +183,14 @@ impl Control for ControlService {
 
     async fn list_devices(&self, request: Request<api::ListDevicesRequest>) -> Reply<api::ListDevicesReply> {
         if let Some(mut other) = devices::other_engine(&self.engine, &request, &request.get_ref().node)? {
-            return other.list_devices(route::pass_on(request.into_inner())).await;
+            return other.list_devices(route::forward(request.into_inner())).await;
         }
         devices::list(&self.engine).await.map(Response::new)
     }
 
     async fn add_disk(&self, request: Request<api::AddDiskRequest>) -> Reply<api::Disk> {
         if let Some(mut other) = devices::other_engine(&self.engine, &request, &request.get_ref().node)? {
-            return other.add_disk(route::pass_on(request.into_inner())).await;
+            return other.add_disk(route::forward(request.into_inner())).await;
         }
         let engine = Arc::clone(&self.engine);
         // It goes on if whoever asked goes away: a disk that is half there is of no use to anybody.
@@ -407,7 +407,7 @@ impl Control for ControlService {
     }
 
     async fn get_health(&self, request: Request<api::GetHealthRequest>) -> Reply<api::Health> {
-        let is_allowed: bool = request.get_ref().without_leader && !route::was_passed_on(&request);
+        let is_allowed: bool = request.get_ref().without_leader && !route::was_forwarded(&request);
         let leaders = async {
             on_leader!(&self.engine, request, get_health, |engine, _request| health::get(
                 &engine
@@ -456,10 +456,16 @@ impl Control for ControlService {
     }
 
     async fn explain_volume(&self, request: Request<api::ExplainVolumeRequest>) -> Reply<api::Explanation> {
-        let (is_allowed, asked) = (!route::was_passed_on(&request), request.get_ref().clone());
+        let (is_allowed, asked) = (!route::was_forwarded(&request), request.get_ref().clone());
         let leaders = async {
             on_leader!(&self.engine, request, explain_volume, |engine, request| async move {
-                health::explain(&engine, rules::catalogue_with_permits(&engine).await?, request, None).await
+                health::explain(
+                    &engine,
+                    feature_gates::catalogue_with_permits(&engine).await?,
+                    request,
+                    None,
+                )
+                .await
             })
         };
         let here = |view, why| health::explain(&self.engine, view, asked, Some(why));
@@ -467,10 +473,10 @@ impl Control for ControlService {
     }
 
     async fn what_if(&self, request: Request<api::WhatIfRequest>) -> Reply<api::WhatIfReply> {
-        let (is_allowed, asked) = (!route::was_passed_on(&request), request.get_ref().clone());
+        let (is_allowed, asked) = (!route::was_forwarded(&request), request.get_ref().clone());
         let leaders = async {
             on_leader!(&self.engine, request, what_if, |engine, request| async move {
-                health::what_if(&engine, rules::catalogue_with_permits(&engine).await?, request).await
+                health::what_if(&engine, feature_gates::catalogue_with_permits(&engine).await?, request).await
             })
         };
         route::or_here(&self.engine, is_allowed, leaders, |view, _| {

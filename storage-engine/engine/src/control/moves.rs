@@ -15,12 +15,12 @@ use tonic::Status;
 use super::admission::{Turn, turn};
 use super::{replicas, settings};
 use crate::meta::group::MetaError;
-use crate::peers::{lookup, pools, rules, volume_state};
+use crate::peers::{feature_gates, lookup, pools, volume_state};
 use crate::state::Engine;
 
 /// Begins a move, or calls one off.
 pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
     volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?;
     let group = lookup::group(&catalogue, &asked.name)?;
     match (
@@ -65,7 +65,7 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
         _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;
     }
     let unrecorded: Option<&VolumeRecord> = group.volume.filter(|_| policy.settled_pool.is_none());
-    if let Some(volume) = unrecorded.filter(|_| rules::are_known(engine, catalogue, Feature::Placement)) {
+    if let Some(volume) = unrecorded.filter(|_| feature_gates::are_known(engine, catalogue, Feature::Placement)) {
         engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
     }
     set_policy(
@@ -117,7 +117,7 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     let Some(volume) = group.volume else { return Ok(()) };
     let is_pool_move: bool = volume.policy.pool.is_some();
     if is_pool_move {
-        rules::catalogue_with(engine, Feature::Placement).await?;
+        feature_gates::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::CancelPoolMove(group.id).into())
@@ -135,7 +135,7 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     }
     for own in &group.changes.moves {
         let (id, joining) = (group.id, own.joining.replica);
-        let command: Command = if rules::are_known(engine, catalogue, Feature::Placement) {
+        let command: Command = if feature_gates::are_known(engine, catalogue, Feature::Placement) {
             PlacementCommand::CancelMoves { group: id, joining }.into()
         } else {
             MaintenanceCommand::CancelMove { group: id, joining }.into()

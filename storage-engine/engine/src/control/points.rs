@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::volume_leader::{self, Found, Leader};
 use super::{snapshots, update};
 use crate::clock::now_unix_s;
-use crate::peers::{lookup, on_leader, route, rules};
+use crate::peers::{feature_gates, lookup, on_leader, route};
 use crate::reconcile::points::take;
 use crate::state::Engine;
 
@@ -115,7 +115,7 @@ pub(super) async fn list(
     request: Request<api::GetVolumeRequest>,
 ) -> Result<Response<api::ListPointsReply>, Status> {
     match volume_leader::find(engine, &request, &request.get_ref().name).await? {
-        Found::Elsewhere(mut client) => client.list_points(route::pass_on(request.into_inner())).await,
+        Found::Elsewhere(mut client) => client.list_points(route::forward(request.into_inner())).await,
         Found::Here(leader) => {
             let all = moments(&leader).await?.into_iter().map(|(_, own)| own);
             Ok(Response::new(api::ListPointsReply {
@@ -131,9 +131,9 @@ pub(super) async fn create(
 ) -> Result<Response<api::CreatePointReply>, Status> {
     let api::CreatePointRequest { volume, pod } = request.get_ref();
     let has_points: bool = lookup::volume(&engine.meta.view(), volume)?.policy.protection.points == Some(true);
-    if has_points || route::was_passed_on(&request) {
+    if has_points || route::was_forwarded(&request) {
         match volume_leader::find(engine, &request, volume).await? {
-            Found::Elsewhere(mut client) => return client.create_point(route::pass_on(request.into_inner())).await,
+            Found::Elsewhere(mut client) => return client.create_point(route::forward(request.into_inner())).await,
             Found::Here(leader) => before_pod(engine, &leader, Point::tag_of(pod)).await?,
         }
     }
@@ -161,7 +161,7 @@ async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(
 
 /// On the meta leader.
 pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
     let gone: Status = Status::not_found(format!(
         "volume '{}' has no recovery point '{}'",
@@ -174,7 +174,7 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
     ) {
         (Some(point), _) => UndoCommand::Keep(volume.group, point.id()),
         (None, Some(own))
-            if own.kept_name() == request.name && rules::are_known(engine, &catalogue, Feature::History) =>
+            if own.kept_name() == request.name && feature_gates::are_known(engine, &catalogue, Feature::History) =>
         {
             UndoCommand::SetKept(volume.group, own.id, true)
         }

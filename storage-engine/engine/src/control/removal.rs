@@ -15,7 +15,7 @@ use cairn_client::regions;
 use tonic::Status;
 
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, lookup, node, route, rules};
+use crate::peers::{convert, fates, feature_gates, lookup, node, route};
 use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
@@ -55,7 +55,7 @@ pub(super) async fn remove(
             some_of(&texts)
         )));
     }
-    rules::check_without(engine, Feature::LostDisks, node.id).await?;
+    feature_gates::check_without(engine, Feature::LostDisks, node.id).await?;
     fates::note(engine, node.id, Fate::Removed).await?;
     for disk in &node.disks {
         // One that another disk replaces already needs nothing more.

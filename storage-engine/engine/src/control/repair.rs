@@ -21,7 +21,7 @@ use crate::reconcile::repairs;
 use crate::state::Engine;
 
 /// How long another engine may take for its replica.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `RepairVolume` on any engine.
 pub(super) async fn repair(
@@ -79,7 +79,7 @@ async fn supply(
         replica_id: member.replica.get(),
         ..request.clone()
     };
-    let reply = tokio::time::timeout(PATIENCE, client.repair_volume(route::pass_on(request))).await;
+    let reply = tokio::time::timeout(TIMEOUT, client.repair_volume(route::forward(request))).await;
     Ok(reply.map_err(|_| unreachable())??.into_inner())
 }
 

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, node, route, rules};
+use crate::peers::{convert, fates, feature_gates, node, route};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -105,7 +105,7 @@ async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>
         .map(|known| convert::replacement(&catalogue, known));
     let summed: Option<api::Replacement> = regions::replacements(replaced).pop();
     if summed.is_some() {
-        rules::catalogue_with(engine, Feature::Placement).await?;
+        feature_gates::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::cancel_replacement(&catalogue, old).into())
@@ -268,7 +268,7 @@ fn check_release(engine: &Engine, catalogue: &Catalogue, old: DiskId, new: DiskI
         Feature::Drains
     };
     let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
-    match rules::older_than(engine, catalogue, needed)
+    match feature_gates::older_than(engine, catalogue, needed)
         .find(has_new)
         .filter(|_| holds_meta)
     {

@@ -18,7 +18,7 @@ use super::admission::{Turn, turn};
 use super::{overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{lookup, pools, rules, survey, volume_state};
+use crate::peers::{feature_gates, lookup, pools, survey, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: plans it. The engines carry it out, and I/O goes on.
@@ -29,7 +29,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Change).await?;
     let had: usize = volume.replicas_wanted();
     if had != wanted {
-        rules::check(engine, Feature::ReplicaCounts).await?;
+        feature_gates::check(engine, Feature::ReplicaCounts).await?;
         let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
         if wanted == group.members.len() && group.changes.moves.iter().any(|own| group.is_addition(own)) {
             cancel_additions(engine, &group, wanted).await?;
@@ -49,7 +49,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
 
 /// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
 pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: usize) -> Result<(), Status> {
-    rules::catalogue_with(engine, Feature::Placement).await?;
+    feature_gates::catalogue_with(engine, Feature::Placement).await?;
     let to: u32 = u32::try_from(count).unwrap_or(u32::MAX);
     let lower = PlacementCommand::SetCount {
         group: group.id,
@@ -84,7 +84,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
              are permanently lost, `cairn volume salvage {name}` recovers it from a remaining replica"
         )));
     }
-    let is_stored: bool = volume.policy.replicas.is_some() || rules::are_known(engine, catalogue, Feature::Placement);
+    let is_stored: bool =
+        volume.policy.replicas.is_some() || feature_gates::are_known(engine, catalogue, Feature::Placement);
     let (mut coming, mut going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = Default::default();
     if wanted > planned.max(members).max(volume.replicas_wanted()) {
         let disks: Vec<DiskId> = group.planned().map(|member| member.disk).collect();

@@ -22,14 +22,14 @@ use tonic::{Request, Status, Streaming};
 
 use super::encryption;
 use crate::disks::{AskError, DiskThread, ask};
-use crate::peers::{route, rules, survey};
+use crate::peers::{feature_gates, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 /// A worker that is silent for so long may be dead, and another one may take its place.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long a step may take, with its repetitions.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a worker is kept waiting if no client needs anything.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The pause before the core is asked again: little beside a request to a bucket.
@@ -49,7 +49,7 @@ pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) 
             "source_backup goes with source_snapshot and without source_volume; each has 1 to {TEXT_BYTES_MAX} visible ASCII characters"
         )));
     }
-    rules::catalogue_with(engine, Feature::Restores).await?;
+    feature_gates::catalogue_with(engine, Feature::Restores).await?;
     Ok(Source {
         backup: Some((name.clone(), backup.clone())),
         ..Source::default()
@@ -76,7 +76,7 @@ pub(super) async fn open(
     request: Request<Streaming<api::RestoreRequest>>,
 ) -> Result<Replies, Status> {
     route::require_cluster(engine)?;
-    let (was_passed_on, mut requests) = (route::was_passed_on(&request), request.into_inner());
+    let (was_forwarded, mut requests) = (route::was_forwarded(&request), request.into_inner());
     let first: api::RestoreRequest = next(&mut requests).await?;
     let (catalogue, group): (Arc<Catalogue>, GroupId) =
         (route::catalogue_soon(engine).await?, GroupId(first.volume_id));
@@ -98,9 +98,9 @@ pub(super) async fn open(
         let node = catalogue
             .nodes
             .get(&leader.node)
-            .filter(|_| !was_passed_on)
+            .filter(|_| !was_forwarded)
             .ok_or_else(no_leader)?;
-        let all = route::pass_on(tokio_stream::once(first).chain(requests.map_while(Result::ok)));
+        let all = route::forward(tokio_stream::once(first).chain(requests.map_while(Result::ok)));
         return Ok(Box::pin(
             engine
                 .channels
@@ -244,10 +244,10 @@ pub(super) async fn ask_leader(
 ) -> Result<CommandReply, Status> {
     let begun = Instant::now();
     loop {
-        match ask(thread, Command::Restore(group, step.clone()), PATIENCE).await {
+        match ask(thread, Command::Restore(group, step.clone()), TIMEOUT).await {
             // A client writes the same blocks or has just attached, or garbage is being collected.
             Err(AskError::Core(CommandError::Busy(_) | CommandError::Refused(_) | CommandError::NoSpace))
-                if begun.elapsed() < PATIENCE =>
+                if begun.elapsed() < TIMEOUT =>
             {
                 sleep(PAUSE).await;
             }

@@ -15,7 +15,7 @@ use cairn_catalogue::{
     Catalogue, Command, Outcome, SnapshotCommand, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand,
     VolumeRecord, carry_out, decide,
 };
-use cairn_core::event::{ChangesRequest, Command as CoreCommand, CommandReply, Handing, HistoryStep};
+use cairn_core::event::{AttachmentChange, ChangesRequest, Command as CoreCommand, CommandReply, HistoryStep};
 use cairn_core::map::ChangeKind;
 use cairn_core::membership::generation_of;
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ use super::volume_leader::{self, Found, Leader};
 use super::{attach, points, sharing, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, observe, on_leader, route, rules, volume_state};
+use crate::peers::{feature_gates, lookup, observe, on_leader, route, volume_state};
 use crate::state::Engine;
 
 /// How long one page of a plan is worked on.
@@ -38,7 +38,7 @@ pub(super) async fn plan(
 ) -> Result<Response<api::RevertPlan>, Status> {
     let asked: &api::PlanRevertRequest = request.get_ref();
     let leader: Box<Leader> = match volume_leader::find(engine, &request, &asked.volume).await? {
-        Found::Elsewhere(mut client) => return client.plan_revert(route::pass_on(asked.clone())).await,
+        Found::Elsewhere(mut client) => return client.plan_revert(route::forward(asked.clone())).await,
         Found::Here(leader) => leader,
     };
     let (to, moment): points::Moment = points::choose(&leader, &asked.to, asked.unix_s).await?;
@@ -53,7 +53,7 @@ pub(super) async fn plan(
     // A worker may delete its snapshot at any time, so that is kept like a point.
     if let Some(own) = leader.catalogue.snapshots.get(&(leader.volume.group, to))
         && own.owner().is_worker()
-        && rules::are_known(engine, &leader.catalogue, Feature::History)
+        && feature_gates::are_known(engine, &leader.catalogue, Feature::History)
     {
         (plan.to, plan.is_point) = (own.kept_name(), !own.is_kept);
     }
@@ -133,7 +133,7 @@ async fn admit_repetition(
     if !matches!(undo.kind, SnapshotKind::BeforeRevert(target) if target != undo.id) {
         return Err(taken("already exists"));
     }
-    if undo.phase != SnapshotPhase::Ready || !rules::are_known(engine, catalogue, Feature::History) {
+    if undo.phase != SnapshotPhase::Ready || !feature_gates::are_known(engine, catalogue, Feature::History) {
         return Ok(());
     }
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
@@ -152,7 +152,7 @@ pub(super) async fn revert(
     engine: &Arc<Engine>,
     request: api::RevertVolumeRequest,
 ) -> Result<api::RevertProgress, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
     if ![0, volume.group.get()].contains(&request.volume_id) {
         return Err(Status::not_found(
@@ -170,7 +170,7 @@ pub(super) async fn revert(
             .map_err(Status::failed_precondition)?;
         drop(turn);
         let detached: Epoch = require_detached(engine, &catalogue, volume).await?;
-        if rules::are_known(engine, &catalogue, Feature::History) {
+        if feature_gates::are_known(engine, &catalogue, Feature::History) {
             // The revert attaches the volume, and detaches it again.
             reverted_epoch = detached.next().next().get();
         }
@@ -203,7 +203,7 @@ pub(super) async fn revert(
 /// The attachment of a holder that is gone ends here.
 async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Epoch, Status> {
     sharing::require_unshared(engine, volume).await?;
-    match attach::hand(engine, volume, Handing::detach(false)).await {
+    match attach::hand(engine, volume, AttachmentChange::detach(false)).await {
         Err(status) if status.code() == Code::FailedPrecondition => {
             let survey: Survey = survey::survey(engine, catalogue, Some(volume)).await;
             let holder: String =
@@ -270,7 +270,7 @@ pub(super) async fn cancel(
     engine: &Arc<Engine>,
     request: Request<api::CancelRevertRequest>,
 ) -> Result<Response<api::CancelRevertReply>, Status> {
-    if request.get_ref().recorded && route::was_passed_on(&request) {
+    if request.get_ref().recorded && route::was_forwarded(&request) {
         return turn_around(engine, request).await;
     }
     on_leader!(engine, request, cancel_revert, |engine, request| record_and_cancel(
@@ -322,7 +322,7 @@ async fn turn_around(
     request: Request<api::CancelRevertRequest>,
 ) -> Result<Response<api::CancelRevertReply>, Status> {
     match volume_leader::find(engine, &request, &request.get_ref().name).await? {
-        Found::Elsewhere(mut client) => client.cancel_revert(route::pass_on(request.into_inner())).await,
+        Found::Elsewhere(mut client) => client.cancel_revert(route::forward(request.into_inner())).await,
         Found::Here(leader) => leader
             .ask(CoreCommand::History(leader.volume.group, HistoryStep::Cancel))
             .await

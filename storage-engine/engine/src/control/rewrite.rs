@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::sharing;
 use crate::clock::now_unix_s;
-use crate::peers::{lookup, rules, volume_state};
+use crate::peers::{feature_gates, lookup, volume_state};
 use crate::state::Engine;
 
 /// Enough for several failovers in a day.
@@ -37,7 +37,7 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
     } else if volume.sharing.is_active() {
         sharing::commit(engine, volume.group, SharingChange::Detach(None)).await?;
     }
-    if rules::are_known(engine, &catalogue, Feature::History) {
+    if feature_gates::are_known(engine, &catalogue, Feature::History) {
         let change: Protection = Protection {
             rewrite: Some(record(&catalogue, volume, now_unix_s())),
             ..Protection::default()

@@ -22,11 +22,11 @@ use super::salvaged_copy;
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, lookup, route, rules};
+use crate::peers::{convert, feature_gates, lookup, route};
 use crate::state::Engine;
 
 /// How long the survivor's disk, or the new meta group, may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// On the meta leader.
 pub(super) async fn volume(
@@ -50,7 +50,7 @@ pub(super) async fn volume(
         consequences,
         done: request.confirmed,
     };
-    rules::check(engine, Feature::Salvage).await?;
+    feature_gates::check(engine, Feature::Salvage).await?;
     salvaged_copy::admit(engine, volume)?;
     if !request.confirmed {
         return Ok(reply);
@@ -175,7 +175,7 @@ fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Node
 /// Deletes snapshots that the survivor lacks, also those that clones need. While an engine is too old to mark such a clone, its snapshot
 /// is at least hidden.
 async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, lost: Vec<SnapshotId>) -> Result<(), Status> {
-    let marks_clones: bool = rules::are_known(engine, &engine.meta.view(), Feature::SalvageWithClones);
+    let marks_clones: bool = feature_gates::are_known(engine, &engine.meta.view(), Feature::SalvageWithClones);
     for snapshot in lost {
         let command: SnapshotCommand = if marks_clones {
             SnapshotCommand::Lose { group, snapshot }
@@ -254,7 +254,7 @@ pub(super) async fn replica(
         .disks
         .thread_of(disk)
         .ok_or_else(|| unfinished(&"the disk does not serve"))?;
-    ask(&thread, CoreCommand::ChangeMembers { group, change }, PATIENCE)
+    ask(&thread, CoreCommand::ChangeMembers { group, change }, TIMEOUT)
         .await
         .map_err(|error| unfinished(&error))?;
     let groups = survey::groups_by_disk(engine, None)
@@ -285,7 +285,7 @@ pub(super) async fn cluster(
     let founder = left.nodes.iter().find_map(|node| best.nodes.get(node));
     let founder: &NodeRecord =
         founder.ok_or_else(|| Status::failed_precondition("no engine that answers has a disk that responds"))?;
-    if founder.id != engine.node() && !route::was_passed_on(&request) {
+    if founder.id != engine.node() && !route::was_forwarded(&request) {
         drop(one_at_a_time);
         let mut client = engine.channels.client(&founder.control_address)?;
         let answering = left.nodes.iter().filter_map(|node| best.nodes.get(node));
@@ -296,7 +296,7 @@ pub(super) async fn cluster(
                 .collect(),
             ..request.into_inner()
         };
-        return Ok(client.salvage_cluster(route::pass_on(request)).await?.into_inner());
+        return Ok(client.salvage_cluster(route::forward(request)).await?.into_inner());
     }
     let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
@@ -323,7 +323,7 @@ pub(super) async fn cluster(
         engine.meta.fence().await;
         engine.wake.notify_one();
         let mut view = engine.meta.watch_view();
-        let founded = tokio::time::timeout(PATIENCE, view.wait_for(|view| view.applied > planned)).await;
+        let founded = tokio::time::timeout(TIMEOUT, view.wait_for(|view| view.applied > planned)).await;
         founded
             .map(drop)
             .map_err(|_| Status::deadline_exceeded("the new meta group does not run yet: see the engine's log"))?;

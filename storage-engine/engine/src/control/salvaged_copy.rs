@@ -16,7 +16,7 @@ use cairn_core::event::Member;
 use tonic::{Code, Status};
 
 use super::update;
-use crate::peers::rules;
+use crate::peers::feature_gates;
 use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
 
@@ -35,7 +35,7 @@ fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
 /// Refuses a salvage that could not be labelled, during an upgrade. Workers would take half a round for the volume's own content.
 pub(super) fn admit(engine: &Engine, volume: &VolumeRecord) -> Result<(), Status> {
     let is_full: bool = volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX
-        && !rules::are_known(engine, &engine.meta.view(), Feature::Spec);
+        && !feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec);
     if was_copied(volume) && !volume.hidden && is_full {
         return Err(Status::failed_precondition(format!(
             "volume '{0}' has {LABELS_MAX} labels, which is the limit, and its salvage needs one for its copy: remove one with `cairn volume set {0} --label KEY=`",

@@ -13,7 +13,7 @@ use crate::peers::{convert, route, survey};
 use crate::state::Engine;
 
 /// How long a disk's thread may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the pass before a stop may delay it, and how often its end is looked for.
 const BEFORE_STOP_MAX: Duration = Duration::from_secs(2);
 const BEFORE_STOP_POLL: Duration = Duration::from_millis(10);
@@ -47,7 +47,7 @@ pub(super) async fn scrub(
             lost_volumes: lost_volumes(engine, disk).await,
             ..scrub
         })),
-        None => pass_on(engine, request, disk).await,
+        None => forward(engine, request, disk).await,
     }
 }
 
@@ -112,9 +112,9 @@ pub(crate) async fn before_stop(thread: &Arc<dyn DiskThread>) {
 
 async fn ask_disk(thread: &Arc<dyn DiskThread>, action: Option<ScrubRequest>) -> Result<ScrubStatus, AskError> {
     if let Some(action) = action {
-        ask(thread, Command::Scrub(action), PATIENCE).await?;
+        ask(thread, Command::Scrub(action), TIMEOUT).await?;
     }
-    match ask(thread, Command::ScrubStatus, PATIENCE).await? {
+    match ask(thread, Command::ScrubStatus, TIMEOUT).await? {
         CommandReply::Scrub(status) => Ok(status),
         other => {
             tracing::error!(
@@ -126,7 +126,7 @@ async fn ask_disk(thread: &Arc<dyn DiskThread>, action: Option<ScrubRequest>) ->
     }
 }
 
-async fn pass_on(
+async fn forward(
     engine: &Arc<Engine>,
     request: Request<api::ScrubDiskRequest>,
     disk: DiskId,
@@ -135,7 +135,7 @@ async fn pass_on(
     let node = catalogue
         .node_of(disk)
         .ok_or_else(|| Status::not_found(format!("the cluster has no disk {disk}")))?;
-    if node.id == engine.node() || route::was_passed_on(&request) {
+    if node.id == engine.node() || route::was_forwarded(&request) {
         return Err(Status::failed_precondition(format!(
             "node '{}' does not have disk {disk} now: see `cairn disk list`",
             engine.config.name
@@ -151,7 +151,7 @@ async fn pass_on(
         .channels
         .client(&node.control_address)
         .map_err(|error| unreachable(&error.to_string()))?;
-    let asked = client.scrub_disk(route::pass_on(request.into_inner())).await;
+    let asked = client.scrub_disk(route::forward(request.into_inner())).await;
     asked.map_err(|status| match route::look_elsewhere(&status) {
         true => unreachable(status.message()),
         false => status,

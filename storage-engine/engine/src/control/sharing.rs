@@ -9,11 +9,11 @@ use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId};
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
-use cairn_core::event::{Command as CoreCommand, Handing};
+use cairn_core::event::{AttachmentChange, Command as CoreCommand};
 use tonic::{Code, Request, Response, Status};
 
 use super::attach::{self, hand};
-use crate::peers::{lookup, on_leader, route, rules, volume_state};
+use crate::peers::{feature_gates, lookup, on_leader, route, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: commits a change, and returns the volume after it.
@@ -38,7 +38,7 @@ pub(super) async fn acquire(
     let taken: Result<Epoch, Status> = hand(
         engine,
         volume,
-        Handing::take(ClientId::of_term(volume.sharing.term), false),
+        AttachmentChange::take(ClientId::of_term(volume.sharing.term), false),
     )
     .await;
     require_term(engine, volume).await?;
@@ -95,7 +95,7 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
         ));
     }
     let catalogue: Arc<Catalogue> = match instead_of {
-        0 => rules::catalogue_with(engine, Feature::Sharing).await?,
+        0 => feature_gates::catalogue_with(engine, Feature::Sharing).await?,
         _ => engine.meta.barrier().await?,
     };
     let before: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Share).await?;

@@ -11,16 +11,16 @@ use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
 use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
-use cairn_core::event::Handing;
+use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
 
 use super::admission::{self, Turn};
 use super::encryption::DataKey;
 use super::{create, settings};
-use crate::peers::handing::hand;
+use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{lookup, on_leader, pools, route, rules, volume_state};
+use crate::peers::{feature_gates, lookup, on_leader, pools, route, volume_state};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
 
@@ -130,7 +130,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
         "" if request.backups.is_empty() => due(engine, &catalogue).await,
         "" => Vec::new(),
         name => {
-            rules::catalogue_with(engine, Feature::Tenancy).await?;
+            feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
             vec![
                 order(
                     engine,
@@ -156,7 +156,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
 
 pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequest) -> Result<api::Volume, Status> {
     let _turn = engine.planning.sleeping.lock().await;
-    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, Feature::Tenancy).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let asked: api::SleepOrder = request.order.unwrap_or_default();
     let (volume, path): (&VolumeRecord, String) = (
         lookup::volume(&catalogue, &asked.volume)?,
@@ -188,7 +188,14 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
         "a volume begins to fall asleep"
     );
     let replaced = async {
-        if hand(engine, volume, Handing::take(ClientId::standby(attempt), false)).await? != Epoch(epoch + 1) {
+        if hand(
+            engine,
+            volume,
+            AttachmentChange::take(ClientId::standby(attempt), false),
+        )
+        .await?
+            != Epoch(epoch + 1)
+        {
             return Err(used());
         }
         // The fence has raised the epoch, which is part of the backup's name.
@@ -205,7 +212,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
                 restore_bytes: request.restore_bytes,
                 encryption: None,
                 places: Vec::new(),
-                keeps_provenance: rules::are_known(engine, &catalogue, Feature::History),
+                keeps_provenance: feature_gates::are_known(engine, &catalogue, Feature::History),
             },
         )
         .await

@@ -26,7 +26,7 @@ use crate::peers::{lookup, route, volume_state};
 use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two questions whether a disk hangs.
 const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two looks: making a snapshot takes two commits.
@@ -77,7 +77,7 @@ pub(super) async fn until_taken(
     let Outcome::Snapshot(id) = outcome else {
         return Err(Status::internal("a snapshot was created without a number"));
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut asked: Instant = Instant::now();
     loop {
         let view = engine.meta.view();
@@ -195,7 +195,7 @@ pub(super) async fn delete(
         None => Command::Snapshot(SnapshotCommand::Delete { group, snapshot }),
     };
     engine.meta.execute(&command).await?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     // One that clones need is hidden, and goes when they are whole.
     let is_there = || {
         engine

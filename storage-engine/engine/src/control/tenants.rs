@@ -14,14 +14,14 @@ use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeKey, VolumeRecord}
 use tonic::Status;
 
 use crate::peers::survey::{self, Survey};
-use crate::peers::{rules, snapshot_space};
+use crate::peers::{feature_gates, snapshot_space};
 use crate::state::Engine;
 
 pub(super) async fn set_quota(
     engine: &Arc<Engine>,
     request: api::SetQuotaRequest,
 ) -> Result<api::SetQuotaReply, Status> {
-    rules::catalogue_with(engine, Feature::Tenancy).await?;
+    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let quota: Option<Quota> = request.quota.map(|own| Quota {
         limits: own.limits.into_iter().collect(),
         default_iops: own.default_iops,

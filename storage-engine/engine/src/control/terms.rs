@@ -10,7 +10,7 @@ use cairn_catalogue::{Catalogue, Terms, VolumeRecord};
 use tonic::Status;
 
 use crate::peers::route::refuse;
-use crate::peers::{convert, pools, rules};
+use crate::peers::{convert, feature_gates, pools};
 use crate::state::Engine;
 
 pub(super) fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
@@ -43,7 +43,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
     };
     check_new(engine, &catalogue, &inherited, &terms)?;
     let quota = catalogue.accounts.quotas.get(&terms.tenant);
-    if !rules::are_known(engine, &catalogue, Feature::Tenancy) {
+    if !feature_gates::are_known(engine, &catalogue, Feature::Tenancy) {
         // Every claim names its tenant, and must not wait for the end of an upgrade. The operator adds it afterwards.
         if quota.is_none()
             && (Terms {
@@ -53,7 +53,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
         {
             return Ok(Terms::default());
         }
-        rules::catalogue_with(engine, Feature::Tenancy).await?;
+        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     }
     let mut nodes = source
         .iter()

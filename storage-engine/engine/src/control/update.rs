@@ -16,7 +16,7 @@ use super::{exempt, settings, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, rules, volume_state};
+use crate::peers::{convert, feature_gates, volume_state};
 use crate::state::Engine;
 
 /// Serves `UpdateVolume`.
@@ -46,7 +46,7 @@ pub(super) async fn serve(engine: &Arc<Engine>, request: api::UpdateVolumeReques
 
 /// Serves `SetTerms`, which is an update of the parts that it names.
 pub(super) async fn set_terms(engine: &Arc<Engine>, request: api::SetTermsRequest) -> Result<api::Volume, Status> {
-    rules::catalogue_with(engine, Feature::Tenancy).await?;
+    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let mut names: Vec<&str> = Vec::new();
     for part in &request.parts {
         names.extend_from_slice(match part.as_str() {
@@ -81,15 +81,15 @@ async fn apply(
     change: &VolumeSpec,
     standby_token: Option<u64>,
 ) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = rules::catalogue_with_permits(engine).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with_permits(engine).await?;
     let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, name, Operation::Change).await?;
     let update: Update = Update::new(volume.group, &volume.policy.terms, change);
     let mut zone_turn: Option<Turn<'_>> = None;
     if update.bin_s.is_some() || update.points.is_some() {
-        rules::catalogue_with(engine, Feature::Undo).await?;
+        feature_gates::catalogue_with(engine, Feature::Undo).await?;
     }
     if let Some((old, new)) = &update.terms {
-        rules::catalogue_with(engine, Feature::Tenancy).await?;
+        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
         terms::check_new(engine, &catalogue, old, new)?;
         if volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
             engine.meta.execute(&record_of(&catalogue, volume)).await?;
@@ -138,7 +138,7 @@ pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Re
     let (view, whole): (Arc<Catalogue>, Command) = (engine.meta.view(), update.clone().into());
     match (
         update.steps().as_deref(),
-        rules::are_known(engine, &view, Feature::Spec),
+        feature_gates::are_known(engine, &view, Feature::Spec),
     ) {
         (Some(steps), false) => {
             decide(&view, &whole).map_err(refuse)?;
@@ -151,7 +151,7 @@ pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Re
             Err(MetaError::Refused(_)) => {}
             verdict => return Ok(verdict.map(drop)?),
         },
-        (None, false) => drop(rules::catalogue_with(engine, Feature::Spec).await?),
+        (None, false) => drop(feature_gates::catalogue_with(engine, Feature::Spec).await?),
         (_, true) => {}
     }
     Ok(exempt::execute(engine, &whole, actor).await.map(drop)?)

@@ -10,7 +10,7 @@ use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Accounts, BackupReport, BackupSpace, Catalogue, Month, TenancyCommand, UsageRow};
 use tonic::Status;
 
-use crate::peers::rules;
+use crate::peers::feature_gates;
 use crate::state::Engine;
 
 const PAGE_ROWS: u32 = 500;
@@ -65,7 +65,7 @@ pub(super) async fn report_backups(
     engine: &Arc<Engine>,
     request: api::ReportBackupsRequest,
 ) -> Result<api::ReportBackupsReply, Status> {
-    rules::catalogue_with(engine, Feature::Tenancy).await?;
+    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let space = |own: api::BackupSpace| {
         (
             format!("{}/{}", own.volume, own.volume_id),

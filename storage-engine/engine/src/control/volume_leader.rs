@@ -14,7 +14,7 @@ use crate::peers::{lookup, route};
 use crate::state::Engine;
 use crate::state::channels::Client;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A volume that is led on a disk of this engine.
 pub(super) struct Leader {
@@ -46,14 +46,14 @@ pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, na
     let node = catalogue
         .nodes
         .get(&member.node)
-        .filter(|_| !route::was_passed_on(request))
+        .filter(|_| !route::was_forwarded(request))
         .ok_or_else(no_leader)?;
     engine.channels.client(&node.control_address).map(Found::Elsewhere)
 }
 
 impl Leader {
     pub(super) async fn ask(&self, command: Command) -> Result<CommandReply, Status> {
-        ask(&self.thread, command, PATIENCE).await.map_err(|error| match error {
+        ask(&self.thread, command, TIMEOUT).await.map_err(|error| match error {
             AskError::Core(CommandError::Refused(reason)) => Status::failed_precondition(reason),
             error => Status::unavailable(error.to_string()),
         })

@@ -9,16 +9,16 @@ use cairn_api::reason::Reason;
 use cairn_api::state::{Operation, Role, Verdict};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
-use cairn_core::event::Handing;
+use cairn_core::event::AttachmentChange;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::{attach, bin};
-use crate::peers::{lookup, route, rules, survey, volume_state};
+use crate::peers::{feature_gates, lookup, route, survey, volume_state};
 use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
-const DELETE_PATIENCE: Duration = Duration::from_secs(5);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -91,7 +91,7 @@ pub(super) async fn delete(
     };
     if !volume.deleting {
         if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
-            rules::check(engine, Feature::ReplicaCounts).await?;
+            feature_gates::check(engine, Feature::ReplicaCounts).await?;
         }
         if !request.force {
             refuse_if_attached(engine, &catalogue, &volume).await?;
@@ -114,7 +114,7 @@ pub(super) async fn delete(
         engine.meta.execute(&command).await?;
         engine.wake.notify_one();
     }
-    let deadline = Instant::now() + DELETE_PATIENCE;
+    let deadline = Instant::now() + DELETE_TIMEOUT;
     let is_there = |group| {
         let view = engine.meta.view();
         view.volumes
@@ -157,7 +157,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
         return Ok(());
     }
     // The attachment of a holder that is gone ends here; that of a live one is refused.
-    match attach::hand(engine, volume, Handing::detach(false)).await {
+    match attach::hand(engine, volume, AttachmentChange::detach(false)).await {
         Ok(_) => Ok(()),
         Err(_) => Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' is attached to {}: disconnect it, or delete the volume with --force",

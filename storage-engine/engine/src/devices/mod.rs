@@ -1,14 +1,14 @@
 //! Discovery of this machine's block devices: the list ([`cairn_client::sysfs`]), their other names ([`links`]), and whether each may become a
-//! disk, or why not ([`judge`]).
+//! disk, or why not ([`eligibility`]).
 //!
 //! A device that is in use or contains data is never reported as usable. Neither is one that cannot be checked, and the reason says what
-//! was found. A usable device may still have an owner that has not written to it yet ([`doubt`]); it is then claimed only if a user names
+//! was found. A usable device may still have an owner that has not written to it yet ([`claim_guard`]); it is then claimed only if a user names
 //! it.
 
-mod doubt;
-mod judge;
+mod claim_guard;
+mod eligibility;
 mod links;
-mod scout;
+mod probe;
 #[cfg(test)]
 mod tests;
 
@@ -16,8 +16,8 @@ use std::path::PathBuf;
 
 use crate::disks::DiskLabel;
 
-pub(crate) use judge::{Own, whose};
-pub use scout::Scout;
+pub(crate) use eligibility::{Own, whose};
+pub use probe::Scout;
 
 /// A whole disk or a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

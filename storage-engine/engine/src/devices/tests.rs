@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_api::ids::{ClusterId, NodeId};
 use cairn_client::sysfs::Places;
 
-use super::judge::Own;
+use super::eligibility::Own;
 use super::{Device, Scout};
 use crate::disks::DiskBackend;
 use crate::disks::real::Reactors;

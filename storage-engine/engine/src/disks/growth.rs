@@ -10,7 +10,7 @@ use cairn_core::event::Command;
 use super::{DiskError, DiskSet, DiskThread, ask};
 
 /// For one read and two writes. The command can be repeated if its answer is missed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes a disk with one region so large. Its device must be; a file is extended.
 pub(crate) async fn grow(disks: &DiskSet, disk: DiskId, path: PathBuf, size_bytes: u64) -> Result<(), DiskError> {
@@ -21,7 +21,7 @@ pub(crate) async fn grow(disks: &DiskSet, disk: DiskId, path: PathBuf, size_byte
         .await
         .map_err(|error| refuse(&error))?;
     prepared.map_err(|error| refuse(&error))?;
-    ask(&thread, Command::Grow(size_bytes), PATIENCE)
+    ask(&thread, Command::Grow(size_bytes), TIMEOUT)
         .await
         .map_err(|error| refuse(&error))?;
     tracing::info!(%disk, size_bytes, "the disk has grown");

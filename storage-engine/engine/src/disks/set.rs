@@ -14,7 +14,7 @@ use crate::config::DiskConfig;
 use crate::ram::{self, Allowance, Region};
 
 /// How long a disk may take to show its superblock at a start. One that is spun down takes some seconds.
-const INSPECT_PATIENCE: Duration = Duration::from_secs(20);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a disk is up to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,8 +127,8 @@ fn look(backend: &dyn DiskBackend, config: &DiskConfig) -> DiskView {
 fn unless_hung<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, DiskError> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || sender.send(work()).is_ok());
-    let silent = |_| DiskError(format!("it does not answer within {} s", INSPECT_PATIENCE.as_secs()));
-    receiver.recv_timeout(INSPECT_PATIENCE).map_err(silent)
+    let silent = |_| DiskError(format!("it does not answer within {} s", INSPECT_TIMEOUT.as_secs()));
+    receiver.recv_timeout(INSPECT_TIMEOUT).map_err(silent)
 }
 
 fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> DiskView {

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, ReplicaId};
-use cairn_catalogue::cut::{Reader, Step};
+use cairn_catalogue::compaction::{Reader, Step};
 use cairn_catalogue::{Catalogue, VolumeRecord, carry_out, codec, decide, generation};
 use cairn_client::{Failure, Kind};
 use cairn_export::{Logged, Region};

@@ -10,7 +10,7 @@ use cairn_export::{Device, Region, derive_superblock};
 use cairn_format::superblock::{ChooseError, Superblock};
 use cairn_reactor::{DiskError, ReadOnlyDisk};
 
-const RELEASE_PATIENCE: Duration = Duration::from_secs(300);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct OpenDisk {
     pub(super) path: PathBuf,
@@ -53,7 +53,7 @@ impl OpenDisk {
         let begun: Instant = Instant::now();
         loop {
             match Self::open(path) {
-                Err(failure) if failure.kind == Kind::Conflict && begun.elapsed() < RELEASE_PATIENCE => {}
+                Err(failure) if failure.kind == Kind::Conflict && begun.elapsed() < RELEASE_TIMEOUT => {}
                 opened => return opened,
             }
         }

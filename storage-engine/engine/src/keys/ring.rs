@@ -125,7 +125,7 @@ impl Keyring {
     /// A fresh key for a volume, wrapped under `key_name`, or under the usual master key.
     pub async fn create(&self, owner: Owner, key_name: Option<&str>) -> Result<WrappedKey, KeyError> {
         let service = self.preferred()?;
-        let key = DataKey::draw(fill_random)?;
+        let key = DataKey::generate(fill_random)?;
         let envelope = Envelope::new(owner, &key);
         let wrapped = service
             .wrap(key_name.unwrap_or(&self.key_name), envelope.expose())

@@ -27,9 +27,9 @@ use crate::state::Engine;
 /// Where a client of `nbd.socket` is.
 pub(super) const LOCAL: &str = "unix socket";
 /// How long a client waits for a leader to be known. Being refused is final for most clients.
-const LEADER_PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it waits while this engine reads its disks: large ones take minutes.
-const START_PATIENCE: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between two looks whether the client can be served by now.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Between a volume's name and a snapshot's in the name of an export. Neither has one.
@@ -152,7 +152,7 @@ impl<'a> Lookups<'a> {
         let catalogue = loop {
             match route::catalogue_soon(self.engine).await {
                 Ok(catalogue) => break catalogue,
-                Err(status) if status.code() == Code::Unavailable && begun.elapsed() < LEADER_PATIENCE => {
+                Err(status) if status.code() == Code::Unavailable && begun.elapsed() < LEADER_TIMEOUT => {
                     tokio::time::sleep(PAUSE).await;
                 }
                 Err(_) => return Vec::new(),
@@ -179,8 +179,8 @@ impl<'a> Lookups<'a> {
             let (patience, reason) = match self.look(export).await {
                 Ok(info) => return Ok(info),
                 Err(Miss::Final(refusal)) => return Err(refusal),
-                Err(Miss::NoLeader(reason)) => (LEADER_PATIENCE, reason),
-                Err(Miss::Starting) => (START_PATIENCE, "this engine still reads its disks".to_owned()),
+                Err(Miss::NoLeader(reason)) => (LEADER_TIMEOUT, reason),
+                Err(Miss::Starting) => (START_TIMEOUT, "this engine still reads its disks".to_owned()),
             };
             if begun.elapsed() >= patience {
                 return Err(Refusal::Refused(reason));

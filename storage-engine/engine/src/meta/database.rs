@@ -32,7 +32,7 @@ const CACHE_BYTES: u64 = 8 << 20;
 /// Writes that may wait. Behind more of them the whole catalogue is sent later.
 const JOBS_MAX: usize = 4096;
 /// How long somebody waits for what has to be on the media before the next step.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The files, open.
 #[derive(Debug)]
@@ -227,7 +227,7 @@ impl Database {
     /// Whether the thread has been at one job for longer than anybody waits.
     pub(super) fn is_hung(&self) -> bool {
         let since: Option<Instant> = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
-        since.is_some_and(|since| since.elapsed() >= FLUSH_PATIENCE)
+        since.is_some_and(|since| since.elapsed() >= FLUSH_TIMEOUT)
     }
 
     fn send(&mut self, job: Job, done: Option<SyncSender<()>>) -> bool {
@@ -251,7 +251,7 @@ impl Database {
     pub(super) fn flush_if_due(&mut self) {
         if self
             .unflushed_since
-            .take_if(|since| since.elapsed() >= FLUSH_PATIENCE)
+            .take_if(|since| since.elapsed() >= FLUSH_TIMEOUT)
             .is_some()
             && self.is_complete()
         {
@@ -278,7 +278,7 @@ impl Database {
         let (done, receiver) = sync_channel(1);
         if self.is_complete() && self.send(job, Some(done)) {
             // Whoever waits in vain goes on: the thread has told why, or will.
-            let _ = receiver.recv_timeout(FLUSH_PATIENCE);
+            let _ = receiver.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
-use cairn_catalogue::cut::Cut;
+use cairn_catalogue::compaction::Cut;
 use cairn_catalogue::journal::{Journal, RecordId};
 use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, generation};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
@@ -21,7 +21,7 @@ use super::store::{RETRY_PAUSE, Store, StoreError};
 use crate::disks::{AskError, DiskThread, ask};
 
 /// How long a proposal or a barrier may take: several elections.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Commands applied before the view is published anew: a replay of a long log publishes rarely, a single command at once.
 const APPLY_BATCH_MAX: usize = 256;
 
@@ -38,7 +38,7 @@ pub enum MetaError {
     #[error("leadership moved before the outcome was known; ask again")]
     Uncertain,
     /// It took too long.
-    #[error("the meta group did not answer within {} s", PATIENCE.as_secs())]
+    #[error("the meta group did not answer within {} s", TIMEOUT.as_secs())]
     TimedOut,
     /// The log has no room for it.
     #[error("no space left on the meta leader's disk")]
@@ -468,7 +468,7 @@ impl Meta {
     /// On the leader: makes the view contain all that was committed before this call.
     pub async fn barrier(&self) -> Result<Arc<Catalogue>, MetaError> {
         let thread = self.thread().ok_or(MetaError::NotLeader)?;
-        ask(&thread, CoreCommand::ReadBarrier(GroupId::META), PATIENCE).await?;
+        ask(&thread, CoreCommand::ReadBarrier(GroupId::META), TIMEOUT).await?;
         self.fence().await;
         Ok(self.view())
     }
@@ -514,7 +514,7 @@ impl Meta {
                     group: GroupId::META,
                     data,
                 },
-                PATIENCE,
+                TIMEOUT,
             )
             .await
             .map_err(MetaError::from)
@@ -528,7 +528,7 @@ impl Meta {
                 .map_err(|_| MetaError::Uncertain)?
                 .map_err(MetaError::Refused)
         };
-        let result = tokio::time::timeout(PATIENCE, verdict)
+        let result = tokio::time::timeout(TIMEOUT, verdict)
             .await
             .unwrap_or(Err(MetaError::TimedOut));
         drop(waiting);

@@ -1,14 +1,14 @@
 //! Compaction of the meta group's log: the leader writes a snapshot of the catalogue into the log, and each member discards the entries
-//! that the snapshot covers ([`cairn_catalogue::cut`]).
+//! that the snapshot covers ([`cairn_catalogue::compaction`]).
 
 use std::sync::atomic::Ordering;
 
 use cairn_api::ids::{GroupId, LogIndex};
-use cairn_catalogue::cut::{self, Cut};
+use cairn_catalogue::compaction::{self, Cut};
 use cairn_catalogue::generation;
 use cairn_core::event::{Command, CommandReply};
 
-use super::group::{Meta, MetaError, PATIENCE};
+use super::group::{Meta, MetaError, TIMEOUT};
 use crate::disks::ask;
 
 const META: GroupId = GroupId::META;
@@ -36,7 +36,7 @@ impl Meta {
                         behind: generation::index_of(behind),
                         complete: generation::index_of(complete),
                     },
-                    PATIENCE,
+                    TIMEOUT,
                 )
                 .await
             {
@@ -45,7 +45,7 @@ impl Meta {
         }
         let mut entries: u64 = 0;
         if let Some(thread) = self.thread()
-            && let CommandReply::Groups(groups) = ask(&thread, Command::InspectOnly(vec![META]), PATIENCE).await?
+            && let CommandReply::Groups(groups) = ask(&thread, Command::InspectOnly(vec![META]), TIMEOUT).await?
             && let Some(status) = groups.iter().find(|status| status.spec.group == META)
         {
             entries = status.last.get() + 1 - status.first.get();
@@ -58,14 +58,14 @@ impl Meta {
     pub async fn write_state(&self, state: &[u8], as_of: LogIndex) -> Result<(), MetaError> {
         let thread = self.thread().ok_or(MetaError::NotLeader)?;
         let attempt: u64 = uuid::Uuid::new_v4().as_u64_pair().0;
-        for part in cut::parts(state, as_of, attempt, cut::PART_BYTES) {
+        for part in compaction::parts(state, as_of, attempt, compaction::PART_BYTES) {
             ask(
                 &thread,
                 Command::Propose {
                     group: META,
                     data: part.into(),
                 },
-                PATIENCE,
+                TIMEOUT,
             )
             .await?;
         }

@@ -3,7 +3,7 @@
 //! rest.
 //!
 //! The database may lose its last writes in a crash, be wiped, or refuse writes because its filesystem is full. The log is then replayed
-//! from the index found here or, if it was compacted beyond that, from the snapshot that it contains ([`cairn_catalogue::cut`]). A command
+//! from the index found here or, if it was compacted beyond that, from the snapshot that it contains ([`cairn_catalogue::compaction`]). A command
 //! is acknowledged because it is in the log, never because it is in sled.
 
 use std::path::Path;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_catalogue::codec::{self, CodecError};
-use cairn_catalogue::cut::{Cut, Reader, Step};
+use cairn_catalogue::compaction::{Cut, Reader, Step};
 use cairn_catalogue::journal::Journal;
 use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 

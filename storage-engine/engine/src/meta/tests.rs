@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::samples::{commands, found};
-use cairn_catalogue::{Catalogue, carry_out, codec, cut, decide};
+use cairn_catalogue::{Catalogue, carry_out, codec, compaction, decide};
 use proptest::prelude::*;
 
 use super::store::Store;
@@ -37,7 +37,7 @@ proptest! {
         };
         feed(&mut leader, &log[..contained], 0);
         let (state, as_of): (Vec<u8>, LogIndex) = (codec::encode_catalogue(leader.catalogue()), leader.catalogue().applied);
-        log.extend(cut::parts(&state, as_of, 1, 100).into_iter().map(Bytes::from));
+        log.extend(compaction::parts(&state, as_of, 1, 100).into_iter().map(Bytes::from));
         feed(&mut leader, &log, 0);
         feed(&mut store, &log[..had.min(contained - 1)], 0);
         store.skip(leader.cut().unwrap().behind);

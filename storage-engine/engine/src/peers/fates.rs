@@ -7,7 +7,7 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::{Catalogue, Fate, NodeRecord, PlacementCommand};
 use tonic::Status;
 
-use super::rules;
+use super::feature_gates;
 use crate::state::Engine;
 
 /// Notes `fate`, or that the node is retired if it was retiring. During an upgrade nothing is noted, and the node leaves as in the
@@ -16,7 +16,7 @@ pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<()
     let view: Arc<Catalogue> = engine.meta.view();
     let retires: bool = view.is_retired(node) || view.nodes.get(&node).is_some_and(|node| node.drain.retires());
     let is_on_meta: bool = view.group(GroupId::META).is_some_and(|meta| meta.is_on(node));
-    if rules::older_than(engine, &view, Feature::Placement).all(|older| older.id == node && !is_on_meta) {
+    if feature_gates::older_than(engine, &view, Feature::Placement).all(|older| older.id == node && !is_on_meta) {
         let fate: Fate = if retires { Fate::Retired } else { fate };
         engine
             .meta

@@ -17,7 +17,7 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     patience: Duration,
     call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
 ) -> Vec<(String, Option<A>)> {
-    if route::was_passed_on(request) {
+    if route::was_forwarded(request) {
         return Vec::new();
     }
     let view = engine.meta.view();
@@ -29,7 +29,7 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     {
         let (client, request) = (
             engine.channels.client(&node.control_address),
-            route::pass_on(request.get_ref().clone()),
+            route::forward(request.get_ref().clone()),
         );
         let answer = async move {
             Some(

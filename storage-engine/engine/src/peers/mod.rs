@@ -17,13 +17,14 @@ macro_rules! on_leader {
 }
 pub(crate) use on_leader;
 
+pub(crate) mod attachment;
 pub(crate) mod catalogue_watch;
 pub(crate) mod changed;
 pub mod convert;
 pub(crate) mod data_probe;
 pub(crate) mod fates;
+pub(crate) mod feature_gates;
 pub(crate) mod gather;
-pub(crate) mod handing;
 pub(crate) mod lookup;
 pub(crate) mod lost;
 pub(crate) mod node;
@@ -34,7 +35,6 @@ pub(crate) mod quorum;
 pub(crate) mod remains;
 pub(crate) mod report;
 pub mod route;
-pub(crate) mod rules;
 pub(crate) mod snapshot_space;
 pub mod survey;
 pub(crate) mod traffic;

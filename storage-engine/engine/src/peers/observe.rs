@@ -10,7 +10,7 @@ use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, NodeRecord};
 
-use super::{convert, node, route, rules, survey};
+use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -145,11 +145,11 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         isolated: Some(engine.planning.isolated())
             .filter(|all| all.len() * 2 < catalogue.nodes.len())
             .unwrap_or_default(),
-        outdated: rules::outdated(engine, catalogue).map(|node| node.id).collect(),
-        without_placement: rules::older_than(engine, catalogue, Feature::Placement)
+        outdated: feature_gates::outdated(engine, catalogue).map(|node| node.id).collect(),
+        without_placement: feature_gates::older_than(engine, catalogue, Feature::Placement)
             .map(|node| node.id)
             .collect(),
-        without_regrowth: rules::older_than(engine, catalogue, Feature::SalvageWithClones)
+        without_regrowth: feature_gates::older_than(engine, catalogue, Feature::SalvageWithClones)
             .map(|node| node.id)
             .collect(),
         ..Observation::default()

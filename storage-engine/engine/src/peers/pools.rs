@@ -116,7 +116,7 @@ pub(crate) async fn serve(
 ) -> Result<Response<api::ListPoolsReply>, Status> {
     let asked: api::ListPoolsRequest = request.get_ref().clone();
     route::require_cluster(engine)?;
-    let is_forwarded: bool = route::was_passed_on(&request);
+    let is_forwarded: bool = route::was_forwarded(&request);
     let is_for_leader: bool = is_forwarded || observe::is_large(&engine.meta.view()) && engine.meta.has_leader();
     if !is_for_leader {
         return list(engine, route::catalogue_soon(engine).await?, &asked)
@@ -130,7 +130,7 @@ pub(crate) async fn serve(
             &asked
         ))
     };
-    let timeout: Option<Duration> = (!is_forwarded).then_some(route::FRESH_PATIENCE);
+    let timeout: Option<Duration> = (!is_forwarded).then_some(route::FRESH_TIMEOUT);
     route::or_here_after(engine, timeout, leaders, |view, _| list(engine, view, &asked)).await
 }
 

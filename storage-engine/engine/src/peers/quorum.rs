@@ -17,7 +17,7 @@ use crate::tasks::spawn_boxed;
 /// The pause before each look. Most requests are answered sooner, and cost none.
 const PAUSE: Duration = Duration::from_millis(300);
 /// How long a member may take to tell of its disks, of which one may hang.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why the member cannot vote; `None` if it can, or soon will.
 async fn trouble(engine: Arc<Engine>, member: Member, address: String) -> Option<String> {
@@ -28,7 +28,7 @@ async fn trouble(engine: Arc<Engine>, member: Member, address: String) -> Option
         let mut client = engine.channels.client(&address).ok()?;
         Some(client.get_node(api::GetNodeRequest {}).await.ok()?.into_inner())
     };
-    let info: Option<api::NodeInfo> = tokio::time::timeout(PATIENCE, asked).await.ok().flatten();
+    let info: Option<api::NodeInfo> = tokio::time::timeout(TIMEOUT, asked).await.ok().flatten();
     let Some(info) = info.filter(|info| info.node_id == member.node.to_string()) else {
         return Some("does not answer".to_owned());
     };

@@ -21,7 +21,7 @@ use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long an engine may take. One that is passed over for being slow may have the best replica.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the engines that answer have.
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus
         .disks
         .thread_of(disk)
         .ok_or_else(|| Status::unavailable(format!("disk {disk} has just failed")))?;
-    let snapshots = match ask(&thread, Command::Snapshots(status.spec.group), PATIENCE).await {
+    let snapshots = match ask(&thread, Command::Snapshots(status.spec.group), TIMEOUT).await {
         Ok(CommandReply::Snapshots(snapshots)) => snapshots,
         other => {
             return Err(Status::unavailable(format!(
@@ -118,7 +118,7 @@ async fn ask_engine(
         return serve(engine, &request).await;
     }
     let mut client = engine.channels.client(address)?;
-    let reply = tokio::time::timeout(PATIENCE, client.get_remains(request)).await;
+    let reply = tokio::time::timeout(TIMEOUT, client.get_remains(request)).await;
     Ok(reply
         .map_err(|_| Status::deadline_exceeded("no answer in time"))??
         .into_inner())

@@ -15,7 +15,7 @@ use cairn_catalogue::{
 };
 use tonic::{Code, Request, Response, Status};
 
-use super::{convert, route, rules};
+use super::{convert, feature_gates, route};
 use crate::state::Engine;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -136,7 +136,8 @@ pub(crate) async fn advance_swap(
             let mut step: MoveStep = MoveStep::from_name(&request.step)
                 .ok_or_else(|| Status::invalid_argument(format!("unknown step '{}'", request.step)))?;
             let (group, joining): (GroupId, ReplicaId) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            if step == MoveStep::Joined && !rules::are_known(&engine, &engine.meta.view(), Feature::JoinedStep) {
+            if step == MoveStep::Joined && !feature_gates::are_known(&engine, &engine.meta.view(), Feature::JoinedStep)
+            {
                 if !is_joining(&*engine.meta.barrier().await?, group, joining) {
                     return Ok(api::AdvanceSwapReply {});
                 }

@@ -29,13 +29,13 @@ const HOPS_MAX: u32 = 2;
 /// Marks the refusal of an engine that does not lead, so that the asker goes on looking.
 const NO_LEADER: &str = "cairn-no-leader";
 /// How long to look for a leader: an election takes 1 to 3 s.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a request that only looks waits for an election, and for the leader's own questions to silent engines.
-const LOOK_PATIENCE: Duration = Duration::from_secs(5);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a read of the catalogue waits for the leader before the local copy answers.
-pub const FRESH_PATIENCE: Duration = Duration::from_secs(2);
+pub const FRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader may take to send the catalogue to an engine that waits for it in the background.
 const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The revision of the catalogue that the asker holds: if it is the current one, the reply has nothing else.
@@ -92,7 +92,7 @@ pub(super) fn with_hops<T>(message: T, hops: u32) -> Request<T> {
 }
 
 /// A message for another engine, which is not to pass it on in its turn.
-pub fn pass_on<T>(message: T) -> Request<T> {
+pub fn forward<T>(message: T) -> Request<T> {
     with_hops(message, HOPS_MAX)
 }
 
@@ -102,7 +102,7 @@ pub fn pass_on_once<T>(message: T) -> Request<T> {
 }
 
 /// Whether another engine has passed this on.
-pub fn was_passed_on<T>(request: &Request<T>) -> bool {
+pub fn was_forwarded<T>(request: &Request<T>) -> bool {
     hops(request.metadata()) > 0
 }
 
@@ -126,7 +126,7 @@ where
     require_cluster(engine)?;
     let hops = hops(request.metadata());
     let message = request.into_inner();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut leader = engine.meta.watch_leader();
     let mut lost = std::pin::pin!(quorum::lost(engine));
     loop {
@@ -174,7 +174,7 @@ pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
     leaders: impl Future<Output = Result<Response<A>, Status>>,
     here: impl FnOnce(Arc<Catalogue>, String) -> F,
 ) -> Result<Response<A>, Status> {
-    or_here_after(engine, is_allowed.then_some(LOOK_PATIENCE), leaders, here).await
+    or_here_after(engine, is_allowed.then_some(LOOK_TIMEOUT), leaders, here).await
 }
 
 /// The same with another timeout. Without one, only the leader answers.
@@ -429,7 +429,7 @@ pub(crate) async fn catalogue_with(
     engine: &Arc<Engine>,
     has: impl Fn(&Catalogue) -> bool,
 ) -> Result<Arc<Catalogue>, Status> {
-    let deadline: Instant = Instant::now() + FRESH_PATIENCE;
+    let deadline: Instant = Instant::now() + FRESH_TIMEOUT;
     loop {
         if let Ok(Ok(catalogue)) = tokio::time::timeout_at(deadline, current_catalogue(engine)).await {
             return Ok(catalogue);

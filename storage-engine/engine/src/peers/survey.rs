@@ -20,7 +20,7 @@ use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
 /// How long an engine may take to tell of its replicas.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the engines say.
 #[derive(Clone, Debug, Default)]
@@ -85,7 +85,7 @@ pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -
 pub(crate) async fn ask_disks(engine: &Engine, command: &Command) -> BTreeMap<DiskId, CommandReply> {
     let inspect = |(disk, thread)| {
         let command: Command = command.clone();
-        (disk, spawn_boxed(async move { ask(&thread, command, PATIENCE).await }))
+        (disk, spawn_boxed(async move { ask(&thread, command, TIMEOUT).await }))
     };
     let mut told: BTreeMap<DiskId, CommandReply> = BTreeMap::new();
     for (disk, answer) in Vec::from_iter(engine.disks.serving().into_iter().map(inspect)) {
@@ -220,7 +220,7 @@ async fn snapshot_space(engine: &Engine, replica: &api::LocalReplica) -> Vec<api
     let Some(thread) = thread.filter(|_| has_any) else {
         return Vec::new();
     };
-    match ask(&thread, Command::Snapshots(GroupId(replica.volume_id)), PATIENCE).await {
+    match ask(&thread, Command::Snapshots(GroupId(replica.volume_id)), TIMEOUT).await {
         Ok(CommandReply::Snapshots(found)) => found.iter().map(convert::snapshot_space).collect(),
         _ => Vec::new(),
     }
@@ -450,7 +450,7 @@ async fn ask_engine(
         return Ok(local_reply(engine, &request).await);
     }
     let mut client = engine.channels.client(address)?;
-    match tokio::time::timeout(PATIENCE, client.list_local_replicas(request)).await {
+    match tokio::time::timeout(TIMEOUT, client.list_local_replicas(request)).await {
         Ok(reply) => reply.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
     }

@@ -16,7 +16,7 @@ use super::gather;
 use crate::files::replace_file;
 use crate::state::Engine;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// In `data_dir`, while the engine is stopped.
 const FILE_NAME: &str = "traffic.json";
 
@@ -60,7 +60,7 @@ pub(crate) async fn save(engine: &Engine) {
     );
     let path: PathBuf = engine.config.data_dir.join(FILE_NAME);
     let written = spawn_blocking(move || replace_file(&path, &serde_json::json!(saved).to_string()));
-    if !matches!(timeout(PATIENCE, written).await, Ok(Ok(Ok(())))) {
+    if !matches!(timeout(TIMEOUT, written).await, Ok(Ok(Ok(())))) {
         tracing::warn!("{FILE_NAME} cannot be written: requests since the last sample are not metered");
     }
 }
@@ -100,7 +100,7 @@ impl ClusterTraffic {
         let mut told: Vec<(String, Option<api::Traffic>)> = gather::others(
             engine,
             &Request::new(api::GetTrafficRequest {}),
-            PATIENCE,
+            TIMEOUT,
             |mut client, request| Box::pin(async move { client.get_traffic(request).await }),
         )
         .await;

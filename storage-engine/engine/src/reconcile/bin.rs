@@ -24,7 +24,7 @@ use crate::disks::{DiskThread, ask};
 use crate::peers::purge;
 use crate::state::Engine;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a disk's part of the bin is measured while the bin is the same and space is plentiful.
 const MEASURE_PAUSE: Duration = Duration::from_secs(3);
 
@@ -90,7 +90,7 @@ impl Task for BinDriver {
 impl BinDriver {
     /// The entries that have to go for this disk.
     async fn look_at(&mut self, view: &Catalogue, disk: DiskId, thread: &Arc<dyn DiskThread>) -> Option<Vec<Entry>> {
-        let Ok(CommandReply::Space(space)) = ask(thread, Command::Space, PATIENCE).await else {
+        let Ok(CommandReply::Space(space)) = ask(thread, Command::Space, TIMEOUT).await else {
             return None;
         };
         let is_short: bool = missing(&space, space.live_blocks) > 0;
@@ -130,7 +130,7 @@ fn missing(space: &SpaceStatus, data_blocks: u64) -> u64 {
 }
 
 async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Command) -> Option<Holdings> {
-    let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, PATIENCE).await else {
+    let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, TIMEOUT).await else {
         return None;
     };
     let mut held: Holdings = Holdings::default();
@@ -152,7 +152,7 @@ async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Com
                 .snapshots_of(group)
                 .any(|own| own.binned.is_some() || own.phase == SnapshotPhase::Deleting)
         {
-            let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), PATIENCE).await else {
+            let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), TIMEOUT).await else {
                 return None;
             };
             count_snapshots(view, group, status.space.snapshots, &snapshots, &mut held);

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use cairn_api::features::Feature;
 use cairn_api::ids::LogIndex;
-use cairn_catalogue::{Catalogue, codec, cut};
+use cairn_catalogue::{Catalogue, codec, compaction};
 
 use super::watch::Task;
 use crate::meta::group::MetaError;
-use crate::peers::rules;
+use crate::peers::feature_gates;
 use crate::state::Engine;
 
 /// The pause after a member was found not to know states, or did not say.
@@ -58,15 +58,15 @@ impl LogCutter {
             self.entries_max = 0;
             return Ok(true);
         }
-        if entries <= self.entries_max.max(cut::entries_max(0)) {
+        if entries <= self.entries_max.max(compaction::entries_max(0)) {
             return Ok(true);
         }
         let view: Arc<Catalogue> = engine.meta.barrier().await?;
-        if rules::check(engine, Feature::Drains).await.is_err() {
+        if feature_gates::check(engine, Feature::Drains).await.is_err() {
             return Ok(false);
         }
         let state: Vec<u8> = codec::encode_catalogue(&view);
-        let entries_max: u64 = cut::entries_max(state.len());
+        let entries_max: u64 = compaction::entries_max(state.len());
         if entries > entries_max {
             // Attempts that fail half way, on a full disk, must not fill the log by themselves.
             self.entries_max = entries + entries_max;

@@ -12,7 +12,7 @@ use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_core::event::{Command, GroupStatus, Handing, Role};
+use cairn_core::event::{AttachmentChange, Command, GroupStatus, Role};
 
 use super::watch::Task;
 use crate::clock::now_unix_s;
@@ -98,11 +98,11 @@ async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
             volume = volume.name,
             "fencing: its copy has not confirmed in time that this cluster is the primary"
         );
-        let handing: Handing = Handing::take(ClientId::EXPIRED_LEASE, true);
+        let change: AttachmentChange = AttachmentChange::take(ClientId::EXPIRED_LEASE, true);
         thread.command(
             Command::Attach {
                 spec: volume.present_spec(),
-                handing,
+                change,
             },
             Box::new(drop),
         );

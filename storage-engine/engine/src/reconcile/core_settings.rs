@@ -15,7 +15,7 @@ use crate::disks::{DiskThread, ask};
 use crate::state::Engine;
 
 /// How long a core may take for a command.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The background task's memory.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Task for CoreSettings {
             }
             let mut is_told: bool = true;
             for command in &self.commands {
-                is_told &= ask(&thread, command.clone(), PATIENCE).await.is_ok();
+                is_told &= ask(&thread, command.clone(), TIMEOUT).await.is_ok();
             }
             self.told.extend(is_told.then_some((disk, own)));
         }

@@ -24,7 +24,7 @@ use crate::peers::{convert, on_leader};
 use crate::state::Engine;
 
 /// How long another engine may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two offers to the same leader. Each has it ask for all its lost blocks again.
 const OFFER_PAUSE: Duration = Duration::from_secs(10);
 
@@ -154,7 +154,7 @@ async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<R
             })
         })
     };
-    let Ok(Ok(health)) = timeout(PATIENCE, asked).await else {
+    let Ok(Ok(health)) = timeout(TIMEOUT, asked).await else {
         return BTreeSet::new();
     };
     let told: Option<api::ReplicaIds> = health.into_inner().obstacles;
@@ -173,7 +173,7 @@ async fn send(
     let node = view.nodes.get(&leader.node);
     let node = node.ok_or_else(|| Status::unavailable("its node has left the cluster"))?;
     let mut client = engine.channels.client(&node.control_address)?;
-    timeout(PATIENCE, client.offer_donor(request))
+    timeout(TIMEOUT, client.offer_donor(request))
         .await
         .map_err(|_| Status::deadline_exceeded("no answer in time"))?
         .map(Response::into_inner)

@@ -24,7 +24,7 @@ use crate::peers::survey;
 use crate::state::Engine;
 
 /// How long the entry may take: a few round trips, or the leader has lost its majority.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The background task's memory.
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl ExpansionDriver {
                 group,
                 size_blocks: wanted,
             };
-            match ask(&thread, resize, PATIENCE).await {
+            match ask(&thread, resize, TIMEOUT).await {
                 Ok(_) => {
                     tracing::info!(volume = volume.name, %group, size_bytes = volume.size_bytes, "expanded a volume");
                     self.note(volume, status);

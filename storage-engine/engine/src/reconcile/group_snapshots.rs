@@ -2,7 +2,7 @@
 //!
 //! 1. One catalogue command creates the records of all snapshots, tagged with a token that is unique to this attempt.
 //! 2. Every volume's leader quiesces its writes (a *hold*). The snapshots are of one instant if, and only if, all holds begin before the
-//!    first snapshot is requested, and each is still in force when its own snapshot is. The proof is in `cairn_core`'s `group/hold.rs`.
+//!    first snapshot is requested, and each is still in force when its own snapshot is. The proof is in `cairn_core`'s `group/write_barrier.rs`.
 //! 3. Every leader takes its snapshot, and the waiting writes continue after it.
 //! 4. One command completes all records.
 //!
@@ -36,11 +36,11 @@ use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long attempts are made, each of which takes some ten milliseconds if nothing is in its way.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts: what was in the way has to go, and what was made to be deleted.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long snapshots that were asked for before may take to be made.
-const EARLIER_PATIENCE: Duration = Duration::from_secs(3);
+const EARLIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why an attempt made nothing.
 enum Failure {
@@ -61,7 +61,7 @@ pub(crate) async fn create(
     engine: &Arc<Engine>,
     request: &api::CreateSnapshotsTogetherRequest,
 ) -> Result<api::ListSnapshotsReply, Status> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt(engine, request).await {
             Ok(snapshots) => return Ok(api::ListSnapshotsReply { snapshots }),
@@ -251,7 +251,7 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
 
 /// Snapshots with lower numbers are made first: made later, they would find theirs spent.
 async fn wait_for_earlier(engine: &Arc<Engine>, records: &[SnapshotRecord]) -> Result<(), String> {
-    let deadline = Instant::now() + EARLIER_PATIENCE;
+    let deadline = Instant::now() + EARLIER_TIMEOUT;
     loop {
         let Some((name, volume)) = earlier(&engine.meta.view(), records) else {
             return Ok(());

@@ -20,7 +20,7 @@ use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
 /// How long a core, or another engine, may take. A hold lasts no longer, so that waiting for more is of no use.
-const PATIENCE: Duration = cairn_core::event::HOLD_TIME_MAX;
+const TIMEOUT: Duration = cairn_core::event::HOLD_TIME_MAX;
 
 /// On the engine that was asked: has it done if a replica here leads the volume.
 pub(crate) async fn serve(
@@ -41,7 +41,7 @@ pub(crate) async fn serve(
     };
     let mut reason = "no disk of this engine serves".to_owned();
     for (_, thread) in engine.disks.serving() {
-        match ask(&thread, Command::Hold(wanted), PATIENCE).await {
+        match ask(&thread, Command::Hold(wanted), TIMEOUT).await {
             Ok(CommandReply::Committed(index)) => {
                 return Ok(api::HoldVolumeReply {
                     index: index.get(),
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
 
 /// The volume's size in the snapshot that was just made.
 async fn size_of(thread: &Arc<dyn DiskThread>, wanted: HoldRequest) -> Result<u64, Status> {
-    let told = ask(thread, Command::Snapshots(wanted.group), PATIENCE).await;
+    let told = ask(thread, Command::Snapshots(wanted.group), TIMEOUT).await;
     let Ok(CommandReply::Snapshots(all)) = told else {
         return Err(Status::unavailable(
             "the snapshot was made, and its size is not reported",
@@ -105,7 +105,7 @@ pub(crate) async fn ask_engine(
             }
         }
     };
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
+    let answer = tokio::time::timeout(TIMEOUT, asked).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the engine did not answer in time")))
 }
 

@@ -23,9 +23,9 @@ use crate::state::{Engine, Phase};
 /// The longest cluster name, for people.
 const CLUSTER_NAME_BYTES_MAX: usize = 63;
 /// How long fresh disks may take to come up.
-const DISKS_PATIENCE: Duration = Duration::from_secs(30);
+const DISKS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a core may take for a control command.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// What a request asks for, checked.
@@ -240,13 +240,13 @@ fn check_own(engine: &Engine, plan: &FoundingPlan) -> Result<(), Status> {
 }
 
 pub(super) async fn wait_for_disks(engine: &Arc<Engine>) -> Result<(), Status> {
-    let deadline = Instant::now() + DISKS_PATIENCE;
+    let deadline = Instant::now() + DISKS_TIMEOUT;
     while engine.phase() == Phase::Recovering {
         if Instant::now() >= deadline {
             return Err(Status::deadline_exceeded(format!(
                 "the disks of engine '{}' have not come up within {} s; repeat the request",
                 engine.config.name,
-                DISKS_PATIENCE.as_secs()
+                DISKS_TIMEOUT.as_secs()
             )));
         }
         tokio::time::sleep(PAUSE).await;
@@ -295,7 +295,7 @@ pub async fn ensure_meta_group(engine: &Arc<Engine>) -> Result<(), Status> {
         spec,
         replica: own.replica,
     };
-    ask(&thread, create, COMMAND_PATIENCE).await.map_err(refuse)?;
+    ask(&thread, create, COMMAND_TIMEOUT).await.map_err(refuse)?;
     tracing::info!(disk = %own.disk, replica = %own.replica, "made a replica of the meta group");
     attach(engine, own.disk, &thread).await.map_err(refuse)?;
     Ok(())
@@ -335,7 +335,7 @@ async fn attach(
     if let Err(error) = note_made(engine) {
         tracing::error!(%error, "cannot note that the meta group's replica was made: this is tried again");
     }
-    let status = match ask(thread, CoreCommand::InspectOnly(vec![GroupId::META]), COMMAND_PATIENCE).await? {
+    let status = match ask(thread, CoreCommand::InspectOnly(vec![GroupId::META]), COMMAND_TIMEOUT).await? {
         CommandReply::Groups(groups) => groups.into_iter().find(|status| status.spec.group == GroupId::META),
         _ => None,
     };
@@ -346,7 +346,7 @@ async fn attach(
         group: GroupId::META,
         applied: engine.meta.begin_applying(disk, own),
     };
-    ask(thread, start, COMMAND_PATIENCE).await?;
+    ask(thread, start, COMMAND_TIMEOUT).await?;
     let members = status.iter().flat_map(|status| status.membership.all()).copied();
     engine.meta.attach(disk, Arc::clone(thread), members.collect());
     Ok(())

@@ -29,7 +29,7 @@ use crate::peers::{convert, report, route};
 use crate::state::Engine;
 
 /// How long one engine of the cluster may take to answer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The engine that is asked may ask the leader, and nobody else may.
 const HOPS: u32 = 1;
 
@@ -105,14 +105,14 @@ async fn first_answer(
 ) -> Result<Catalogue, Status> {
     let mut problems = Vec::new();
     for address in &request.addresses {
-        let answer = tokio::time::timeout(ANSWER_PATIENCE, route::fetch(engine, address, HOPS)).await;
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, route::fetch(engine, address, HOPS)).await;
         match answer {
             Ok(Ok(catalogue)) if catalogue.cluster.as_ref().is_some_and(|cluster| cluster.id == id) => {
                 return Ok((*catalogue).clone());
             }
             Ok(Ok(_)) => problems.push(format!("{address} belongs to another cluster")),
             Ok(Err(status)) => problems.push(format!("{address}: {}", status.message())),
-            Err(_) => problems.push(format!("{address}: no answer within {} s", ANSWER_PATIENCE.as_secs())),
+            Err(_) => problems.push(format!("{address}: no answer within {} s", ANSWER_TIMEOUT.as_secs())),
         }
     }
     if problems.is_empty() {

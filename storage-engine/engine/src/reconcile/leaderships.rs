@@ -13,7 +13,7 @@ use crate::disks::ask;
 use crate::state::Engine;
 
 /// How long a core may take for the command.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The background task's memory: the disks that may have been told to avoid leading.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Task for Leaderships {
         let is_permitted: bool = engine.meta.view().is_permitted(engine.node());
         for (disk, thread) in engine.disks.serving() {
             if self.0.remove(&disk) || is_permitted {
-                let told = ask(&thread, CoreCommand::AvoidLeading(is_permitted), PATIENCE).await;
+                let told = ask(&thread, CoreCommand::AvoidLeading(is_permitted), TIMEOUT).await;
                 self.0.extend((is_permitted || told.is_err()).then_some(disk));
             }
         }

@@ -15,7 +15,7 @@ use crate::peers::{report, survey};
 use crate::state::Engine;
 
 /// How long a change of members may take: a few round trips, or the leader has lost its majority.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The background task's memory: what held each group up last, which is said once.
 #[derive(Default)]
@@ -92,7 +92,7 @@ async fn advance(
             }
             Some(Step::Change(change)) => {
                 let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-                ask(&thread, (*change).clone(), CHANGE_PATIENCE)
+                ask(&thread, (*change).clone(), CHANGE_TIMEOUT)
                     .await
                     .map_err(|error| error.to_string())?;
                 tracing::info!(group = view.group_name(group.id), ?change, "changed members");

@@ -19,7 +19,7 @@ use tonic::Status;
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{rules, snapshot_space};
+use crate::peers::{feature_gates, snapshot_space};
 use crate::state::Engine;
 
 const INTERVALS_MAX: u64 = 3;
@@ -51,7 +51,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         if has_begun
             && engine.meta.is_leader()
             && let Some(sample) = due(view.accounts.sampled_unix_s(), now_s, interval_s)
-            && rules::are_known(engine, &view, Feature::Tenancy)
+            && feature_gates::are_known(engine, &view, Feature::Tenancy)
             && let Err(status) = take(engine, sample).await
         {
             tracing::debug!(%status, "usage was not sampled");

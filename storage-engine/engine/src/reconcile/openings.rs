@@ -35,9 +35,9 @@ use crate::state::openings::{Opening, judge};
 use crate::tasks::spawn_boxed;
 
 /// How long another engine may take to answer, and to be asked in its turn by those that answer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the disk's thread may take to begin.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between attempts while somebody else asks for the same disk, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 50..400;
 /// Answers another engine.
@@ -127,7 +127,7 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
     let openings = &engine.openings;
     openings.note(disk, openings.known(disk).as_ref(), own(OpenStage::Claim));
     let thread = thread_of(engine, disk).await.ok_or("the disk's thread has ended")?;
-    match ask(&thread, CoreCommand::Open, COMMAND_PATIENCE).await {
+    match ask(&thread, CoreCommand::Open, COMMAND_TIMEOUT).await {
         Ok(_) => Ok(()),
         Err(error) => Err(format!("the disk was not opened: {error}")),
     }
@@ -178,7 +178,7 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
         .into_iter()
         .filter_map(|address| Some((engine.channels.client(&address).ok()?, request.clone(), address)))
         .map(|(mut client, request, address)| {
-            let answer = async move { tokio::time::timeout(ANSWER_PATIENCE, client.open_disk(request)).await };
+            let answer = async move { tokio::time::timeout(ANSWER_TIMEOUT, client.open_disk(request)).await };
             (address, spawn_boxed(answer))
         })
         .collect();

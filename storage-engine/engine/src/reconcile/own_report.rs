@@ -12,7 +12,7 @@ use crate::peers::{node, survey};
 use crate::state::Engine;
 
 /// A blocked thread must not delay the failure detector.
-const PATIENCE: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct OwnReport {
@@ -36,7 +36,7 @@ impl OwnReport {
             .serving()
             .iter()
             .all(|(_, thread)| !thread.is_unresponsive())
-            && let Ok((info, replies)) = timeout(PATIENCE, asked).await
+            && let Ok((info, replies)) = timeout(TIMEOUT, asked).await
         {
             report.info = (replies.len() == engine.disks.serving().len()).then_some(info);
             for reply in replies.into_values() {

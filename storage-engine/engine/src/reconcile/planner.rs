@@ -15,7 +15,7 @@ use tonic::Status;
 use super::watch::Task;
 use crate::peers::changed::KnownReplicas;
 use crate::peers::observe::{self, Answer};
-use crate::peers::{fates, rules};
+use crate::peers::{fates, feature_gates};
 use crate::state::Engine;
 
 /// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
@@ -128,10 +128,10 @@ async fn execute(engine: &Arc<Engine>, command: &Command) -> Result<(), Status> 
     match command {
         Command::GiveUpDisk(disk) => {
             let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
-            rules::check_without(engine, Feature::LostDisks, lost).await?;
+            feature_gates::check_without(engine, Feature::LostDisks, lost).await?;
             fates::note_if_last(engine, *disk, Fate::Lost).await?;
         }
-        Command::MoveReplica { .. } => rules::check(engine, Feature::LostDisks).await?,
+        Command::MoveReplica { .. } => feature_gates::check(engine, Feature::LostDisks).await?,
         _ => {}
     }
     engine.meta.execute(command).await?;

@@ -15,7 +15,7 @@ use super::init;
 use crate::disks::ask;
 use crate::state::Engine;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes the next step, if there is one.
 pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
@@ -25,7 +25,7 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
         .into_iter()
         .filter(|(_, thread)| !thread.is_unresponsive())
     {
-        let dropped = ask(&thread, Command::DropGroup(GroupId::META), PATIENCE).await;
+        let dropped = ask(&thread, Command::DropGroup(GroupId::META), TIMEOUT).await;
         dropped.map_err(|error| format!("the fenced replica of the meta group is not dropped: {error}"))?;
         engine.meta.detach(disk);
         tracing::warn!(%disk, "dropped a replica of the meta group from before its salvage");
@@ -44,7 +44,7 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
             spec: cluster.meta_spec(),
             replica: own.replica,
         };
-        ask(&thread, create, PATIENCE).await.map_err(|error| refuse(&error))?;
+        ask(&thread, create, TIMEOUT).await.map_err(|error| refuse(&error))?;
         init::attach_meta_group(engine, own.disk, &thread)
             .await
             .map_err(|error| refuse(&error))?;

@@ -21,7 +21,7 @@ use crate::state::Engine;
 use crate::state::donors::{Donors, Recipient};
 
 /// How long a core may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two passes, each of which inspects every replica.
 const PAUSE: Duration = Duration::from_secs(15);
 
@@ -33,7 +33,7 @@ pub(crate) async fn ask_core(
 ) -> Result<CommandReply, Status> {
     let thread = engine.disks.thread_of(disk);
     let thread = thread.ok_or_else(|| Status::unavailable(format!("disk {disk} does not serve")))?;
-    ask(&thread, Command::Repair(group, step), PATIENCE)
+    ask(&thread, Command::Repair(group, step), TIMEOUT)
         .await
         .map_err(|error| Status::unavailable(error.to_string()))
 }

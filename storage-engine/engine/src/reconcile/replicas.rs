@@ -15,9 +15,9 @@ use crate::peers::{report, route};
 use crate::state::Engine;
 
 /// How long a core may take for a control command.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first replica of a volume waits for others.
-const OTHERS_PATIENCE: Duration = Duration::from_millis(500);
+const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What is remembered from one look to the next.
 #[derive(Default)]
@@ -114,7 +114,7 @@ impl LocalReplicas {
             return false;
         }
         let since = *self.waiting.entry(replica).or_insert_with(Instant::now);
-        since.elapsed() < OTHERS_PATIENCE
+        since.elapsed() < OTHERS_TIMEOUT
     }
 }
 
@@ -149,7 +149,7 @@ async fn make(
         return Ok(());
     };
     let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-    ask(&thread, CoreCommand::CreateGroup { spec, replica }, COMMAND_PATIENCE)
+    ask(&thread, CoreCommand::CreateGroup { spec, replica }, COMMAND_TIMEOUT)
         .await
         .map_err(|error| format!("not made: {error}"))?;
     if group == GroupId::META {
@@ -176,7 +176,7 @@ pub(super) async fn drop(
     if group == GroupId::META {
         engine.meta.detach(disk);
     }
-    ask(&thread, CoreCommand::DropGroup(group), COMMAND_PATIENCE)
+    ask(&thread, CoreCommand::DropGroup(group), COMMAND_TIMEOUT)
         .await
         .map_err(|error| format!("not dropped: {error}"))?;
     tracing::info!(group = name, %replica, %disk, "dropped a replica");

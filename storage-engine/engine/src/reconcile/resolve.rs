@@ -13,16 +13,16 @@ const FRESH: Duration = Duration::from_secs(3);
 /// Names that are not urgent are resolved this far apart on average, or a large cluster would flood its name servers.
 const SPACING: Duration = Duration::from_millis(50);
 /// How long names may take to be resolved.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one of several addresses may take to be tried.
-const TRY_PATIENCE: Duration = Duration::from_secs(1);
+const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All addresses that `HOST:PORT` leads to now, in order; none if nobody knows.
 pub(super) async fn all(address: &str) -> Vec<SocketAddr> {
     if let Ok(address) = address.parse() {
         return vec![address];
     }
-    let mut found: Vec<SocketAddr> = match tokio::time::timeout(PATIENCE, lookup_host(address)).await {
+    let mut found: Vec<SocketAddr> = match tokio::time::timeout(TIMEOUT, lookup_host(address)).await {
         Ok(Ok(found)) => found.collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
@@ -119,7 +119,7 @@ async fn choose(all: &[SocketAddr], known: Option<(Vec<SocketAddr>, SocketAddr)>
         return Some(*only);
     }
     for address in all {
-        if let Ok(Ok(_)) = tokio::time::timeout(TRY_PATIENCE, TcpStream::connect(address)).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(TRY_TIMEOUT, TcpStream::connect(address)).await {
             return Some(*address);
         }
     }

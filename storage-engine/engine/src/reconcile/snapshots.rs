@@ -23,7 +23,7 @@ use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 
 /// How long an entry may take.
-const ENTRY_PATIENCE: Duration = Duration::from_secs(5);
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The background task's memory: what it said of each volume last.
 #[derive(Default)]
@@ -106,7 +106,7 @@ async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: G
 
 async fn ask_core(engine: &Arc<Engine>, disk: DiskId, command: Command) -> Result<CommandReply, String> {
     let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-    ask(&thread, command, ENTRY_PATIENCE)
+    ask(&thread, command, ENTRY_TIMEOUT)
         .await
         .map_err(|error| error.to_string())
 }

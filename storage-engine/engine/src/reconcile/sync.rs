@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
 use crate::meta::group::MetaLeader;
-use crate::peers::{convert, report, route, rules, survey};
+use crate::peers::{convert, feature_gates, report, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -25,7 +25,7 @@ use crate::tasks::spawn_boxed;
 /// news.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long another engine may take to send its catalogue.
-const FETCH_PATIENCE: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Passes without a meta leader before other engines are asked for the catalogue.
 const LEADERLESS_PASSES: u32 = 3;
 
@@ -248,7 +248,7 @@ impl Task {
         let others = view.nodes.values().filter(|node| node.id != engine.node());
         let addresses = others.map(|node| node.control_address.clone()).chain(engine.hints());
         for address in addresses.take_while(|_| !engine.meta.has_leader()) {
-            let fetched = tokio::time::timeout(FETCH_PATIENCE, route::fetch(engine, &address, 1)).await;
+            let fetched = tokio::time::timeout(FETCH_TIMEOUT, route::fetch(engine, &address, 1)).await;
             let Ok(Ok(catalogue)) = fetched else { continue };
             let is_ours = catalogue.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster();
             // A member without a catalogue gets it from its own log, unless that is from before a salvage.
@@ -279,7 +279,7 @@ impl Task {
             return;
         }
         let result = match needs_new_rules(&own) {
-            true => rules::check(engine, Feature::DottedNames).await,
+            true => feature_gates::check(engine, Feature::DottedNames).await,
             false => Ok(()),
         };
         let spec = convert::node_spec(&own, false);
@@ -406,7 +406,7 @@ async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeReq
             continue;
         };
         let call = client.register_node(route::pass_on_once(message.clone()));
-        match tokio::time::timeout(FETCH_PATIENCE, call).await {
+        match tokio::time::timeout(FETCH_TIMEOUT, call).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => last = status,
             Err(_) => {}

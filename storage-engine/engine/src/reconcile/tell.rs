@@ -21,7 +21,7 @@ use crate::disks::{AskError, ask};
 use crate::state::Engine;
 
 /// How long a core may take for a command.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The background task's memory: what was told of each volume last.
 #[derive(Default)]
@@ -98,7 +98,7 @@ async fn tell(engine: &Arc<Engine>, volume: &VolumeRecord, news: &VolumeUpdate) 
     // A core that has no gateway of the volume ignores it. One whose thread is blocked finds it in its mailbox, before any request.
     for (_, thread) in engine.disks.serving() {
         for command in std::iter::once(news.update.clone()).chain(members.clone()) {
-            match ask(&thread, command, PATIENCE).await {
+            match ask(&thread, command, TIMEOUT).await {
                 Err(AskError::TimedOut) if thread.is_unresponsive() => {}
                 result => drop(result?),
             }

@@ -7,10 +7,10 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, Command, TenancyCommand, VolumePolicy, VolumeRecord};
-use cairn_core::event::Handing;
+use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
-use crate::peers::handing::hand;
+use crate::peers::attachment::hand;
 use crate::peers::observe;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
@@ -133,7 +133,7 @@ pub(crate) async fn end_attempts(engine: &Arc<Engine>, volume: &VolumeRecord) ->
         engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;
     }
     if let Some(fence) = fence {
-        hand(engine, volume, Handing::give_back(fence)).await?;
+        hand(engine, volume, AttachmentChange::give_back(fence)).await?;
     }
     Ok(())
 }

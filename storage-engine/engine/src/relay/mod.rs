@@ -28,9 +28,9 @@ use crate::tasks::SpawnBoxed as _;
 use transfer::{Connection, Inbox, Route};
 
 /// How long one engine may take to open an export: an election, and the wait for the catalogue.
-const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection is kept without any engine.
-const SEARCH_PATIENCE: Duration = Duration::from_secs(30);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -85,7 +85,7 @@ impl Relay {
     async fn carry(&self, Connection { socket, route, unread }: Connection) -> Result<()> {
         socket.set_nonblocking(true)?;
         let mut client = UnixStream::from_std(socket)?;
-        let engine: UnixStream = timeout(SEARCH_PATIENCE, self.find_engine(&route))
+        let engine: UnixStream = timeout(SEARCH_TIMEOUT, self.find_engine(&route))
             .await
             .context("no engine serves it")?;
         forward::until(&mut client, &unread, engine, self.own_engine_serves(&route.export)).await?;
@@ -125,7 +125,7 @@ impl Relay {
         let open = async {
             let mut stream: UnixStream = match address {
                 Some(address) => {
-                    let engines = Engines::new(Vec::new(), SEARCH_PATIENCE).reached_by(self.connector.clone());
+                    let engines = Engines::new(Vec::new(), SEARCH_TIMEOUT).reached_by(self.connector.clone());
                     tunnel::open(&mut engines.client(address).await?).await?
                 }
                 None => UnixStream::connect(&self.nbd_socket).await?,
@@ -133,7 +133,7 @@ impl Relay {
             nbd::enter(&mut stream, export).await?;
             Ok(stream)
         };
-        timeout(OPEN_PATIENCE, open).await?
+        timeout(OPEN_TIMEOUT, open).await?
     }
 
     /// Ends when this machine's engine has read from the volume: then its links stand, and it knows the leader.

@@ -22,7 +22,7 @@ use crate::sockets;
 
 const VERSION: u8 = 1;
 /// How long either side waits for the other.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// A request, and what was received ahead.
 const PART_BYTES_MAX: u32 = 2 * REQUEST_BYTES_MAX;
 
@@ -62,7 +62,7 @@ impl Connection {
     /// Blocks while the receiver does not read.
     pub(crate) fn send(&self, to: &Path) -> io::Result<()> {
         let mut stream = UnixStream::connect(to)?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         let descriptors: [BorrowedFd<'_>; 1] = [self.socket.as_fd()];
         let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -77,7 +77,7 @@ impl Connection {
 
     fn receive(stream: &UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut version: [u8; 1] = [0];
         let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -136,7 +136,7 @@ impl Inbox {
                 Ok(connection) => return connection,
                 Err(error) => tracing::warn!(%error, "a connection was not taken over"),
             }
-            tokio::time::sleep(PATIENCE / 10).await;
+            tokio::time::sleep(TIMEOUT / 10).await;
         }
     }
 }

@@ -46,7 +46,7 @@ const ASKERS_MAX: usize = 8;
 /// How long an engine from another salvage is told of. One that still runs is met every second.
 const RIVAL_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 /// How long the data directory may take to store the identity.
-const IDENTITY_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+const IDENTITY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// What others dial, as advertised.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -219,7 +219,7 @@ impl Engine {
         let data_dir: PathBuf = self.config.data_dir.clone();
         let saved = self
             .files
-            .run(IDENTITY_PATIENCE, move || identity::save(&data_dir, &identity));
+            .run(IDENTITY_TIMEOUT, move || identity::save(&data_dir, &identity));
         saved.map_err(|error| IdentityError::File {
             path: self.config.data_dir.clone(),
             source: std::io::Error::other(error),

@@ -15,7 +15,7 @@ use crate::files::replace_file;
 /// In the data directory.
 const FILE: &str = "openings.toml";
 /// How long the engine waits for it to be written: less than another engine waits for its answer.
-const WRITE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// An opening that this engine knows of.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -117,7 +117,7 @@ impl Openings {
             written: written.clone(),
         };
         let path: PathBuf = self.path.clone();
-        let kept = self.worker.run(WRITE_PATIENCE, move || {
+        let kept = self.worker.run(WRITE_TIMEOUT, move || {
             replace_file(&path, &toml::to_string(&file).map_err(std::io::Error::other)?)
         });
         let kept: std::io::Result<()> = kept.unwrap_or_else(|error| Err(std::io::Error::other(error)));

@@ -1,4 +1,4 @@
-//! Which version of the catalogue's rules each engine knows ([`crate::peers::rules`]).
+//! Which version of the catalogue's rules each engine knows ([`crate::peers::feature_gates`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

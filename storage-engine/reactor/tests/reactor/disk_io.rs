@@ -43,7 +43,7 @@ fn write_then_read(
     });
     let (reactor, _) = bench.start("disk", machine);
     reactor.command(Command::Inspect, Box::new(|_| ()));
-    let (written, read) = results.recv_timeout(common::PATIENCE).unwrap();
+    let (written, read) = results.recv_timeout(common::TIMEOUT).unwrap();
     reactor.stop();
     reactor.join().unwrap();
     (written, read, reactor)

@@ -63,7 +63,7 @@ fn teller(events: mpsc::Sender<Event>, peers: Arc<Mutex<Vec<DiskId>>>) -> impl c
 
 fn next(events: &mpsc::Receiver<Event>, mut wanted: impl FnMut(&Event) -> bool) -> Event {
     loop {
-        let event = events.recv_timeout(common::PATIENCE).expect("the event comes in time");
+        let event = events.recv_timeout(common::TIMEOUT).expect("the event comes in time");
         if wanted(&event) {
             return event;
         }
@@ -166,7 +166,7 @@ fn cross(certified: Option<&Certified>) {
     for length in [4096, 1 << 20, 12_288] {
         let data = Bytes::from((0..length).map(|at: usize| (at / 5) as u8).collect::<Vec<_>>());
         propose(&sender, data.clone());
-        let (from, payload) = received.recv_timeout(common::PATIENCE).unwrap();
+        let (from, payload) = received.recv_timeout(common::TIMEOUT).unwrap();
         assert_eq!(from, sender_id);
         assert!(payload == data);
         assert_eq!(payload.as_ptr() as usize % 4096, 0, "the payload lands page-aligned");
@@ -206,7 +206,7 @@ fn a_link_whose_keys_have_encrypted_enough_is_made_anew() {
         next(&sent, |event| matches!(event, Event::PeerUp(_)));
         for _ in 0..3 {
             propose(&sender, Bytes::from(vec![5; 1 << 20]));
-            received.recv_timeout(common::PATIENCE).unwrap();
+            received.recv_timeout(common::TIMEOUT).unwrap();
         }
         propose(&sender, Bytes::from(vec![5; 4096]));
         next(&sent, |event| matches!(event, Event::PeerDown(_)));
@@ -294,7 +294,7 @@ fn an_engine_that_does_not_speak_tls_is_linked_with_plainly_only_where_that_is_a
         .set_peer(peer, address, Some(certified.link("a", "b", false)), Dialling::Always)
         .unwrap();
     for _ in 0..4 {
-        assert_eq!(greeted.recv_timeout(common::PATIENCE).unwrap(), None);
+        assert_eq!(greeted.recv_timeout(common::TIMEOUT).unwrap(), None);
     }
 
     reactor
@@ -366,7 +366,7 @@ fn garbage_from_a_peer_closes_its_link_only_and_names_peer_and_field() {
         let (mut near, far) = pair();
         reactor.adopt_peer(far.into(), peer, None).unwrap();
         near.write_all(&garbage).unwrap();
-        near.set_read_timeout(Some(common::PATIENCE)).unwrap();
+        near.set_read_timeout(Some(common::TIMEOUT)).unwrap();
         // A reset tells as much as an end: unread garbage makes it one.
         assert_eq!(near.read(&mut [0; 1]).unwrap_or(0), 0, "the link is closed");
         let lines = || String::from_utf8_lossy(&log().lock().unwrap()).into_owned();
@@ -393,7 +393,7 @@ fn a_newer_connection_of_a_peer_replaces_the_older() {
     let ((mut old_near, old_far), (mut new_near, new_far)) = (pair(), pair());
     reactor.adopt_peer(old_far.into(), peer, None).unwrap();
     reactor.adopt_peer(new_far.into(), peer, None).unwrap();
-    old_near.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    old_near.set_read_timeout(Some(common::TIMEOUT)).unwrap();
     assert_eq!(old_near.read(&mut [0; 1]).unwrap_or(0), 0);
     let frame = encode(&[write_request(1, Bytes::from(vec![5; 4096]))]);
     // In small pieces, as a slow network delivers them.
@@ -492,7 +492,7 @@ fn a_dormant_link_delivers_its_first_messages_in_order_and_is_closed_when_idle()
     assert!(is_up_next(&seen) && sender.counters().links().is_empty());
     for _ in 0..2 {
         (0..3).for_each(|byte| propose(&sender, vec![byte; 4096].into()));
-        (0..3).for_each(|byte| assert_eq!(arrived.recv_timeout(common::PATIENCE).unwrap().1, vec![byte; 4096]));
+        (0..3).for_each(|byte| assert_eq!(arrived.recv_timeout(common::TIMEOUT).unwrap().1, vec![byte; 4096]));
         assert_eq!(dialled.try_iter().count(), 1);
         close_after(0);
         assert_eq!([is_up_next(&seen), is_up_next(&seen)], [false, true]);
@@ -548,7 +548,7 @@ fn a_dormant_link_keeps_its_first_message_across_the_fallback_from_tls() {
     propose(&sender, vec![7; 4096].into());
     listener.accept().unwrap().0.read_exact(&mut [0; HELLO_BYTES]).unwrap();
     let (mut plain, _) = listener.accept().unwrap();
-    plain.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    plain.set_read_timeout(Some(common::TIMEOUT)).unwrap();
     plain.read_exact(&mut [0; HELLO_BYTES]).unwrap();
     plain.write_all(&HelloReply::new(HelloCode::Accepted).encode()).unwrap();
     let mut frame: [u8; 4096] = [0; 4096];

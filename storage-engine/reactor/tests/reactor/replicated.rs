@@ -104,7 +104,7 @@ impl Trio {
                 replica: member.replica,
             };
             reactor.command(create, Box::new(move |result| answer.send(result).unwrap()));
-            assert_eq!(answered.recv_timeout(common::PATIENCE).unwrap(), Ok(CommandReply::Done));
+            assert_eq!(answered.recv_timeout(common::TIMEOUT).unwrap(), Ok(CommandReply::Done));
         }
     }
 

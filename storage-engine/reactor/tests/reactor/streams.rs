@@ -80,7 +80,7 @@ fn connect(reactor: &ReactorHandle) -> UnixStream {
     let (near, far) = UnixStream::pair().unwrap();
     // As tokio hands sockets over.
     far.set_nonblocking(true).unwrap();
-    near.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    near.set_read_timeout(Some(common::TIMEOUT)).unwrap();
     reactor
         .adopt_stream(far.into(), Box::<TinySession>::default(), opening())
         .unwrap();
@@ -98,7 +98,7 @@ fn reply(stream: &mut UnixStream) -> (u32, u64, Vec<u8>) {
 }
 
 fn wait_for(events: &mpsc::Receiver<String>, wanted: &str) {
-    while events.recv_timeout(common::PATIENCE).unwrap() != wanted {}
+    while events.recv_timeout(common::TIMEOUT).unwrap() != wanted {}
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn while_a_read_is_decrypted_the_others_are_served() {
         } => {
             let waits = Arc::clone(&waits);
             let read = Decryption::new(move || {
-                waits.lock().unwrap().recv_timeout(common::PATIENCE).unwrap();
+                waits.lock().unwrap().recv_timeout(common::TIMEOUT).unwrap();
                 let data = Bytes::from(vec![9; length as usize]);
                 Ok(BlockReply::Read(vec![ReadPiece::Data(data)]))
             });
@@ -326,7 +326,7 @@ fn a_client_that_fills_the_memory_waits_until_some_comes_back() {
             writer.write_all(&vec![tag as u8; LENGTH]).unwrap();
         }
     });
-    let mut kept: Vec<Bytes> = (0..12).map(|_| held.recv_timeout(common::PATIENCE).unwrap()).collect();
+    let mut kept: Vec<Bytes> = (0..12).map(|_| held.recv_timeout(common::TIMEOUT).unwrap()).collect();
     std::thread::sleep(Duration::from_millis(300));
     kept.extend(held.try_iter());
     // Arena and heap are 8 MiB each, of which frontends get three quarters.
@@ -383,7 +383,7 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
             reply(&mut other);
         }
         loop {
-            match events.recv_timeout(common::PATIENCE).unwrap() {
+            match events.recv_timeout(common::TIMEOUT).unwrap() {
                 Event::Device { tag, .. } => {
                     assert_ne!(tag.0, 99, "the late write of {late_length} bytes was executed");
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::cut::{self, Cut, Reader};
+use cairn_catalogue::compaction::{self, Cut, Reader};
 use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
 use cairn_catalogue::planner::{Planner, Proposal, Settings};
@@ -162,13 +162,13 @@ impl World {
         reader.skip(revision(skipped.get(&0).copied().unwrap_or_default()));
         for (taken, (_, index, data)) in (1..).zip(applied) {
             let index: LogIndex = revision(index);
-            let step: cut::Step = reader.take(index, &data);
+            let step: compaction::Step = reader.take(index, &data);
             reader.skip(revision(skipped.get(&taken).copied().unwrap_or_default()));
             let commands: Vec<(LogIndex, Vec<u8>)> = match step {
-                cut::Step::Wait => continue,
-                cut::Step::Pass => Vec::new(),
-                cut::Step::Apply => vec![(index, data.into())],
-                cut::Step::Restore { state, commands } => {
+                compaction::Step::Wait => continue,
+                compaction::Step::Pass => Vec::new(),
+                compaction::Step::Apply => vec![(index, data.into())],
+                compaction::Step::Restore { state, commands } => {
                     *own = codec::decode_catalogue(&state).unwrap();
                     *self
                         .counts
@@ -212,7 +212,7 @@ impl World {
 
     /// Writes the catalogue into its own log, in several parts although it is small.
     pub(super) fn write_state(&mut self, leader: usize, catalogue: &Catalogue) {
-        for part in cut::parts(&codec::encode_catalogue(catalogue), catalogue.applied, self.tick, 1000) {
+        for part in compaction::parts(&codec::encode_catalogue(catalogue), catalogue.applied, self.tick, 1000) {
             self.cluster.start_command(
                 leader,
                 CoreCommand::Propose {

@@ -22,7 +22,7 @@ use crate::mutant::Mutant;
 pub(super) const BLOCKS: u64 = 1024;
 const NODES: usize = 4;
 /// For any work to end, with the waits for members that are offline.
-const PATIENCE: u64 = 180 * SECOND;
+const TIMEOUT: u64 = 180 * SECOND;
 
 pub(super) struct World {
     pub(super) cluster: Cluster,
@@ -105,7 +105,7 @@ impl World {
 
     /// Waits until something holds.
     pub(super) fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
-        let end: u64 = self.cluster.now + PATIENCE;
+        let end: u64 = self.cluster.now + TIMEOUT;
         while !holds(self) {
             assert!(self.cluster.now < end, "[liveness] waited in vain until {what}");
             self.cluster.run(Duration::from_millis(100));

@@ -25,7 +25,7 @@ const STRANGER: usize = 3;
 const NEWCOMERS: [usize; 2] = [4, 5];
 /// The catalogue has given out replica numbers up to this one.
 const REPLICA_LAST: ReplicaId = ReplicaId(STRANGER as u64 + 1);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Disaster {
     cluster: Cluster,
@@ -95,7 +95,7 @@ impl Disaster {
     fn write(&mut self, node: usize, device: DeviceId, count: u64) {
         for _ in 0..count {
             self.written += 1;
-            let result = self.cluster.call_within(node, device, write_of(self.written), PATIENCE);
+            let result = self.cluster.call_within(node, device, write_of(self.written), TIMEOUT);
             assert!(
                 matches!(result, Some(Ok(_))),
                 "[liveness] write {} around a salvage: {result:?}",
@@ -110,7 +110,7 @@ impl Disaster {
             offset: 0,
             length: BLOCK_SIZE * u32::try_from(BLOCKS).unwrap(),
         };
-        let result = self.cluster.call_within(node, device, read, PATIENCE);
+        let result = self.cluster.call_within(node, device, read, TIMEOUT);
         let data: Bytes = read_bytes(result.expect("[liveness] no reply to a read around a salvage"));
         let blocks = data.chunks(BLOCK_SIZE as usize);
         let numbers: Vec<u64> = blocks
@@ -224,7 +224,7 @@ impl Disaster {
         self.cluster.heal_between(self.survivor, STRANGER);
         let late = self
             .cluster
-            .call_within(STRANGER, self.client, write_of(self.written + 1), PATIENCE);
+            .call_within(STRANGER, self.client, write_of(self.written + 1), TIMEOUT);
         let is_fenced: bool = matches!(late, Some(Err(BlockError::Fenced { .. })));
         assert!(is_fenced, "[history] a client from before the salvage is told {late:?}");
         let device: DeviceId = self.cluster.open(NEWCOMERS[0], &present);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, NodeId};
-use cairn_core::event::{Command, CommandError, CommandReply, DeviceId, GroupSpec, Handing};
+use cairn_core::event::{AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, node_id, read_bytes};
 use cairn_sim::workload::Workload;
@@ -350,14 +350,19 @@ fn client(name: &str, generation: u64) -> ClientId {
     ClientId::new(name, generation).unwrap()
 }
 
-fn hand(cluster: &mut Cluster, node: usize, spec: &GroupSpec, handing: Handing) -> Result<CommandReply, CommandError> {
+fn hand(
+    cluster: &mut Cluster,
+    node: usize,
+    spec: &GroupSpec,
+    change: AttachmentChange,
+) -> Result<CommandReply, CommandError> {
     let spec = spec.clone();
-    cluster.command(node, Command::Attach { spec, handing })
+    cluster.command(node, Command::Attach { spec, change })
 }
 
 /// Hands the volume to the client and opens it at that node, as an engine does for a connection.
 fn connect(cluster: &mut Cluster, node: usize, spec: &GroupSpec, who: ClientId) -> Result<DeviceId, CommandError> {
-    hand(cluster, node, spec, Handing::resume(who, who))?;
+    hand(cluster, node, spec, AttachmentChange::resume(who, who))?;
     Ok(cluster.open_named(node, spec, who))
 }
 
@@ -412,11 +417,11 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
     for seed in 520..526 {
         let (mut cluster, spec) = cluster(seed);
         let [first, second] = [1, 2].map(|generation| client("node-1", generation));
-        assert!(hand(&mut cluster, 0, &spec, Handing::take(first, false)).is_ok());
+        assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
         let old = connect(&mut cluster, 0, &spec, first).unwrap();
         assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
         // It connects anew, at another node, while its old connection still stands.
-        assert!(hand(&mut cluster, 1, &spec, Handing::resume(second, first)).is_ok());
+        assert!(hand(&mut cluster, 1, &spec, AttachmentChange::resume(second, first)).is_ok());
         let new = connect(&mut cluster, 1, &spec, second).unwrap();
         assert_eq!(cluster.call(1, new, write(0, 2)), Ok(BlockReply::Done));
         assert!(is_fenced(&cluster.call(0, old, write(0, 3))));
@@ -425,7 +430,7 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
                 connect(&mut cluster, node, &spec, first).is_err(),
                 "an old generation is let in"
             );
-            assert!(hand(&mut cluster, node, &spec, Handing::take(first, false)).is_err());
+            assert!(hand(&mut cluster, node, &spec, AttachmentChange::take(first, false)).is_err());
         }
         assert_eq!(cluster.call(1, new, write(1, 2)), Ok(BlockReply::Done));
         assert_eq!(first_byte(&mut cluster, 1, new, 0), 2);
@@ -437,11 +442,11 @@ fn a_client_that_names_itself_is_followed_by_its_next_generation_only() {
 fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() {
     let (mut cluster, spec) = cluster(530);
     let first = client("node-1", 1);
-    assert!(hand(&mut cluster, 0, &spec, Handing::take(first, false)).is_ok());
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(first, false)).is_ok());
     let old = connect(&mut cluster, 0, &spec, first).unwrap();
     assert_eq!(cluster.call(0, old, write(0, 1)), Ok(BlockReply::Done));
     let other = client("node-2", 9);
-    let refusal = hand(&mut cluster, 2, &spec, Handing::take(other, false));
+    let refusal = hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false));
     assert!(refusal.is_err(), "a living client loses its volume: {refusal:?}");
     detach(&mut cluster, 2, &spec, true);
     cluster.run(Duration::from_millis(5));
@@ -450,12 +455,12 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     cluster.run(Duration::from_secs(20));
     assert!(connect(&mut cluster, 0, &spec, first).is_err());
     assert!(connect(&mut cluster, 1, &spec, first).is_err());
-    assert!(hand(&mut cluster, 2, &spec, Handing::take(other, false)).is_ok());
+    assert!(hand(&mut cluster, 2, &spec, AttachmentChange::take(other, false)).is_ok());
     // Giving back what one does not have changes nothing.
-    assert!(hand(&mut cluster, 0, &spec, Handing::give_back(first)).is_err());
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(first)).is_err());
     let device = connect(&mut cluster, 2, &spec, other).unwrap();
     assert_eq!(cluster.call(2, device, write(0, 3)), Ok(BlockReply::Done));
-    assert!(hand(&mut cluster, 0, &spec, Handing::give_back(other)).is_ok());
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(other)).is_ok());
     let leader = cluster.leader(VOLUME).unwrap();
     assert!(cluster.status(leader, VOLUME).holder.is_nil());
 }
@@ -465,13 +470,13 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
     for seed in 540..546 {
         let (mut cluster, spec) = cluster(seed);
         let who = |generation: u64| client("node-1", generation);
-        assert!(hand(&mut cluster, 0, &spec, Handing::take(who(1), false)).is_ok());
+        assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who(1), false)).is_ok());
         let device = connect(&mut cluster, 0, &spec, who(1)).unwrap();
         assert_eq!(cluster.call(0, device, write(0, 1)), Ok(BlockReply::Done));
         cluster.close(0, device);
         cluster.run(Duration::from_secs(2));
         assert!(
-            hand(&mut cluster, 0, &spec, Handing::resume(who(2), who(1))).is_ok(),
+            hand(&mut cluster, 0, &spec, AttachmentChange::resume(who(2), who(1))).is_ok(),
             "seed {seed}"
         );
         let device = connect(&mut cluster, 0, &spec, who(2)).unwrap();
@@ -480,7 +485,7 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
         cluster.crash(0);
         cluster.run(Duration::from_secs(3));
         assert!(
-            hand(&mut cluster, 1, &spec, Handing::resume(who(3), who(2))).is_ok(),
+            hand(&mut cluster, 1, &spec, AttachmentChange::resume(who(3), who(2))).is_ok(),
             "seed {seed}"
         );
         let device = connect(&mut cluster, 1, &spec, who(3)).unwrap();
@@ -500,13 +505,13 @@ fn a_named_client_may_come_back_to_its_volume_after_its_connection_or_engine_die
 fn an_unnamed_client_does_not_write_beside_a_named_one() {
     let (mut cluster, spec) = cluster(550);
     let who = client("node-1", 1);
-    assert!(hand(&mut cluster, 0, &spec, Handing::take(who, false)).is_ok());
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who, false)).is_ok());
     let named = connect(&mut cluster, 0, &spec, who).unwrap();
     let unnamed = cluster.open(0, &spec);
     assert!(is_fenced(&cluster.call(0, unnamed, write(0, 1))));
     assert_eq!(cluster.call(0, named, write(0, 2)), Ok(BlockReply::Done));
     assert_eq!(first_byte(&mut cluster, 0, unnamed, 0), 2);
     cluster.close(0, named);
-    assert!(hand(&mut cluster, 0, &spec, Handing::give_back(who)).is_ok());
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(who)).is_ok());
     assert_eq!(cluster.call(0, unnamed, write(0, 3)), Ok(BlockReply::Done));
 }

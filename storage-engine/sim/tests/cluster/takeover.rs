@@ -10,7 +10,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
-use cairn_core::event::{Command, DeviceId, GroupSpec, Handing};
+use cairn_core::event::{AttachmentChange, Command, DeviceId, GroupSpec};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
 
@@ -63,7 +63,7 @@ impl World {
     fn fence(&mut self) {
         let command: Command = Command::Attach {
             spec: self.spec.clone(),
-            handing: self.sharing().fence(),
+            change: self.sharing().fence(),
         };
         let node: usize = self.rng.pick(NODES);
         self.send(node, &command);
@@ -217,13 +217,13 @@ fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
     let (spec, mut catalogue): (GroupSpec, Catalogue) = (cluster.spec(VOLUME, 16, 3), sample(3));
     cluster.create(&spec);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);
-    let handing: Handing = Handing::take(ClientId::of_term(1), false);
+    let change: AttachmentChange = AttachmentChange::take(ClientId::of_term(1), false);
     cluster
         .command(
             0,
             Command::Attach {
                 spec: spec.clone(),
-                handing,
+                change,
             },
         )
         .unwrap();

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 const SAMPLES: usize = 10;
 /// How many are made at once.
 const AT_ONCE: usize = 100;
-const PATIENCE: Duration = Duration::from_secs(620);
+const TIMEOUT: Duration = Duration::from_secs(620);
 
 pub(crate) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let manifest = cluster.commands().join("sample.yaml");
@@ -23,7 +23,7 @@ pub(crate) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
         cluster.kubectl().args(["apply", "-f"]).arg(&manifest).ok()?;
         let wait = |what: &str, condition: &str| {
             let args = ["wait", &format!("{what}/{name}"), condition, "--timeout=600s"];
-            cluster.kubectl().args(args).timeout(PATIENCE).ok()
+            cluster.kubectl().args(args).timeout(TIMEOUT).ok()
         };
         wait("pvc", "--for=jsonpath={.status.phase}=Bound")?;
         report.bound_s.push(start.elapsed().as_secs_f64());
@@ -43,7 +43,7 @@ pub(crate) fn measure_many(cluster: &Cluster, report: &mut Report) -> Result<()>
     let start = Instant::now();
     cluster.kubectl().args(["apply", "-f"]).arg(&manifest).ok()?;
     let wait = ["wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=600s", "-f"];
-    cluster.kubectl().args(wait).arg(&manifest).timeout(PATIENCE).ok()?;
+    cluster.kubectl().args(wait).arg(&manifest).timeout(TIMEOUT).ok()?;
     report.many_s = start.elapsed().as_secs_f64();
     cluster
         .kubectl()

@@ -9,7 +9,7 @@ use super::recorders::Recorders;
 use super::typing::{apply, calmly, delete, kubectl};
 use crate::cluster::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Copies a pod's claim, by way of a snapshot if `draw` is odd, reads the copy with the recorders' own script, and deletes everything.
 pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: usize) -> Result<()> {
@@ -35,7 +35,7 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
     let size = kubectl(cluster, &["get", "pvc", &claim, "-o", size])?;
     let copy = copy(&name, &source, &size);
     apply(cluster, &name, &copy)?;
-    calmly(&format!("{name} has the records of {pod}"), PATIENCE, || {
+    calmly(&format!("{name} has the records of {pod}"), TIMEOUT, || {
         // Nobody makes this pod again when its node is drained, or when a shutdown has ended it.
         let ended: String = format!("--field-selector=metadata.name={name},status.phase=Failed");
         kubectl(cluster, &["delete", "pods", &ended, "--wait=false"])?;

@@ -16,7 +16,7 @@ use crate::cluster::faults::Fault;
 pub(crate) const ALL: [&str; 5] = ["operator", "CSI controller", "engine", "API server", DRIVER];
 /// It has to end although its node uses volumes.
 const DRIVER: &str = "the whole pod of the CSI driver on a node";
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Kills a process with SIGKILL, and waits until all recorders have gone on and everything is there again.
 pub(crate) fn kill(cluster: &Cluster, recorders: &Recorders, what: &str) -> Result<()> {
@@ -39,7 +39,7 @@ fn delete_driver(cluster: &Cluster) -> Result<()> {
     let on_node = format!("--field-selector=spec.nodeName={}", node_of(cluster, "recorder-0")?);
     let pods = ["pod", "-n", NAMESPACE, "-l", "app.kubernetes.io/component=csi-node"];
     let delete = cluster.kubectl().arg("delete").args(pods).arg(on_node);
-    delete.timeout(PATIENCE).ok()?;
+    delete.timeout(TIMEOUT).ok()?;
     Ok(())
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn power_off(cluster: &Cluster, recorders: &Recorders) -> Result<f64>
 
 /// Waits until a node is ready, and nothing keeps pods away from it.
 pub(crate) fn takes_pods(cluster: &Cluster, node: &str) -> Result<()> {
-    calmly(&format!("{node} takes pods again"), PATIENCE, || {
+    calmly(&format!("{node} takes pods again"), TIMEOUT, || {
         let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
         let state = cluster.kubectl().args(["get", "node", node, "-o", path]).ok()?.stdout;
         ensure!(state == "True", "it is {state}");
@@ -109,7 +109,7 @@ pub(crate) fn takes_pods(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// Waits until every volume has all its replicas.
 pub(crate) fn all_is_well(cluster: &Cluster) -> Result<()> {
-    all_is_well_within(cluster, PATIENCE)
+    all_is_well_within(cluster, TIMEOUT)
 }
 
 pub(crate) fn all_is_well_within(cluster: &Cluster, patience: Duration) -> Result<()> {

@@ -16,9 +16,9 @@ pub(crate) const NAMESPACE: &str = "cairn-system";
 const PUBLISHED: &str = "oci://REGISTRY/charts/cairn";
 /// What follows `pools[0].spec.` there.
 const PRINTED_POOL: &str = "directory.size=10Gi";
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long an upgrade may take to reach every engine.
-const ROLLOUT_PATIENCE: Duration = Duration::from_secs(900);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Installs the chart with a pool of every spare disk and further values, and returns the seconds until volumes can be made.
 pub(crate) fn install(cluster: &Cluster, values: &[&str]) -> Result<f64> {
@@ -54,7 +54,7 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str) -> Res
         run(cluster, &(page.command("helm install")? + flags))?;
         page.run_rest(|line| run(cluster, line))
     })?;
-    calmly("the pool is ready", PATIENCE, || {
+    calmly("the pool is ready", TIMEOUT, || {
         let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.nodes}"#;
         let pool = cluster
             .kubectl()
@@ -66,7 +66,7 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str) -> Res
     })?;
     // Whoever makes volumes comes up beside the engines.
     let args = ["rollout", "status", "deployment/cairn-csi-controller", "-n", NAMESPACE];
-    cluster.kubectl().args(args).timeout(PATIENCE).ok()?;
+    cluster.kubectl().args(args).timeout(TIMEOUT).ok()?;
     Ok(start.elapsed().as_secs_f64())
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn upgrade(cluster: &Cluster, values: &[&str]) -> Result<()> {
     ];
     let further = values.iter().flat_map(|value| ["--set", value]);
     let helm = cluster.helm().args(args).args(further).arg(chart());
-    helm.timeout(PATIENCE).ok()?;
+    helm.timeout(TIMEOUT).ok()?;
     Ok(())
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn roll_back(cluster: &Cluster) -> Result<()> {
     cluster
         .helm()
         .args(["rollback", "cairn", "--namespace", NAMESPACE])
-        .timeout(PATIENCE)
+        .timeout(TIMEOUT)
         .ok()
         .map(drop)
 }
@@ -132,7 +132,7 @@ pub(crate) fn await_plugins(cluster: &Cluster) -> Result<()> {
 /// Removes the release. What it must leave is looked at when it is installed again.
 pub(crate) fn uninstall(cluster: &Cluster) -> Result<()> {
     UNINSTALL.run("Uninstall and keep the data", |line| run(cluster, line))?;
-    calmly("all its pods are gone", PATIENCE, || {
+    calmly("all its pods are gone", TIMEOUT, || {
         let pods = cluster
             .kubectl()
             .args(["get", "pods", "-n", NAMESPACE, "-o", "name"])
@@ -187,7 +187,7 @@ pub(crate) fn tell_what_is_wrong(cluster: &Cluster) {
 pub(crate) fn await_ready(cluster: &Cluster) -> Result<()> {
     calmly(
         "the storage cluster is ready, and its engines up to date",
-        ROLLOUT_PATIENCE,
+        ROLLOUT_TIMEOUT,
         || {
             let object = ["get", "storagecluster", "cairn", "-o", "json"];
             let object = cluster.kubectl().args(object).ok()?.json()?;

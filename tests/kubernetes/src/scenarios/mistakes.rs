@@ -9,7 +9,7 @@ use super::installation::{self, NAMESPACE};
 use super::typing::{apply, calmly, delete, kubectl};
 use crate::cluster::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// How long a mistake has to do harm before it is taken back.
 const UNNOTICED: Duration = Duration::from_secs(20);
 
@@ -166,7 +166,7 @@ fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
     apply(cluster, "typo", TYPO)?;
     let nodes = cluster.running_nodes();
     apply(cluster, "typo-first", &pod_with_typo(&nodes[0]))?;
-    calmly("the pod says why it does not start", PATIENCE, || {
+    calmly("the pod says why it does not start", TIMEOUT, || {
         let of = "--field-selector=involvedObject.name=typo,reason=FailedMount";
         let events = kubectl(cluster, &["get", "events", of, "-o", "name"])?;
         ensure!(!events.is_empty(), "it has no such event");
@@ -225,7 +225,7 @@ fn claim_too_much(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 
 /// Waits until a volume is deleted.
 pub(crate) fn await_gone(cluster: &Cluster, volume: &str) -> Result<()> {
-    calmly(&format!("{volume} is gone"), PATIENCE, || {
+    calmly(&format!("{volume} is gone"), TIMEOUT, || {
         let left = kubectl(cluster, &["get", "pv", volume, "--ignore-not-found", "-o", "name"])?;
         ensure!(left.is_empty(), "it is there");
         Ok(())

@@ -12,7 +12,7 @@ use super::typing::{calmly, patiently, typed};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// Longer than the operator needs to let a node go that may.
 const REFUSAL_S: &str = "20s";
 
@@ -25,12 +25,12 @@ pub(crate) fn drain(cluster: &Cluster, node: &str, timeout: &str) -> Tool {
         "--force",
     ];
     let drain = cluster.kubectl().args(args).args(["--timeout", timeout]);
-    drain.timeout(PATIENCE)
+    drain.timeout(TIMEOUT)
 }
 
 /// Removes the taints with this key. The node may have been deleted meanwhile, and its taints with it.
 pub(crate) fn untaint(cluster: &Cluster, node: &str, key: &str) -> Result<()> {
-    calmly("the taint is gone", PATIENCE, || {
+    calmly("the taint is gone", TIMEOUT, || {
         let ran = cluster
             .kubectl()
             .args(["taint", "node", node, &format!("{key}-")])
@@ -48,7 +48,7 @@ pub(crate) fn untaint(cluster: &Cluster, node: &str, key: &str) -> Result<()> {
 fn end_guard(cluster: &Cluster, node: &str) -> Result<()> {
     let guard: String = format!("-n {NAMESPACE} pod/cairn-guard-{node}");
     let running = |other_than: &str| {
-        calmly("the guard runs", PATIENCE, || {
+        calmly("the guard runs", TIMEOUT, || {
             let state: String = typed(
                 cluster,
                 &format!("get {guard} -o jsonpath={{.metadata.uid}},{{.status.phase}}"),
@@ -68,7 +68,7 @@ fn end_guard(cluster: &Cluster, node: &str) -> Result<()> {
 /// The second of two drains waits until the first node is back, and no pod notices either.
 pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     // Nodes that share no volume may be away together, and a new machine shares none.
-    let [first, second] = &wait::until("two nodes share a volume", PATIENCE, || {
+    let [first, second] = &wait::until("two nodes share a volume", TIMEOUT, || {
         super::volumes::majority(cluster)
     })?;
     end_guard(cluster, second)?;
@@ -101,7 +101,7 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
             .ok()?
             .stdout)
     };
-    let before: String = wait::until("the storage cluster says that no replica is missing", PATIENCE, || {
+    let before: String = wait::until("the storage cluster says that no replica is missing", TIMEOUT, || {
         let said: String = redundancy()?;
         ensure!(said.starts_with("True"), "it says {said}");
         Ok(said)
@@ -109,14 +109,14 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     cluster.inflict(Fault::PowerOff, &node)?;
     cluster.kubectl().args(["delete", "node", &node]).ok()?;
     let start = Instant::now();
-    wait::until("the storage cluster says that volumes lack replicas", PATIENCE, || {
+    wait::until("the storage cluster says that volumes lack replicas", TIMEOUT, || {
         ensure!(redundancy()? != before, "it still says {before}");
         Ok(())
     })?;
     all_is_well(cluster)?;
     let took = start.elapsed().as_secs_f64();
     recorders.await_all()?;
-    calmly("the storage cluster is ready", PATIENCE, || {
+    calmly("the storage cluster is ready", TIMEOUT, || {
         let reason = ready(cluster)?;
         ensure!(reason.starts_with("True"), "it says {reason}");
         Ok(())
@@ -125,7 +125,7 @@ pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     cluster.inflict(Fault::Move, &node)?;
     cluster.inflict(Fault::PowerOn, &node)?;
     takes_pods(cluster, &node)?;
-    calmly("the new machine's disk is in the pool", PATIENCE, || {
+    calmly("the new machine's disk is in the pool", TIMEOUT, || {
         let nodes = ["get", "storagepool", "default", "-o", "jsonpath={.status.nodes}"];
         let nodes = cluster.kubectl().args(nodes).ok()?.stdout;
         ensure!(

@@ -24,7 +24,7 @@ const PODS: [&str; 4] = ["recorder-0", "recorder-1", "recorder-2", "blocks-0"];
 pub(crate) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
 /// The one whose volume has one replica.
 pub(crate) const SINGLE: &str = "single-0";
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 /// A request to a node that has lost its power would hang for minutes.
 const REACH_LIMIT: Duration = Duration::from_secs(30);
@@ -141,7 +141,7 @@ impl Recorders {
 
     /// Waits until a pod has started and written after `since_ms`, and returns when that was, both by [`uptime_ms`].
     pub(crate) fn await_start(&self, pod: &str, since_ms: u64) -> Result<u64> {
-        wait::until(&format!("{pod} starts anew and writes"), patience(PATIENCE), || {
+        wait::until(&format!("{pod} starts anew and writes"), patience(TIMEOUT), || {
             self.told(pod)
                 .first_ms
                 .filter(|first| *first > since_ms)
@@ -171,7 +171,7 @@ impl Recorders {
 
     /// Waits until it has started more often than that, and has written since. This needs no common clock.
     pub(crate) fn await_more_starts(&self, pod: &str, starts: usize) -> Result<()> {
-        wait::until(&format!("{pod} starts anew and writes"), patience(PATIENCE), || {
+        wait::until(&format!("{pod} starts anew and writes"), patience(TIMEOUT), || {
             let told: Told = self.told(pod);
             ensure!(
                 told.starts.len() > starts && told.first_ms.is_some(),
@@ -190,7 +190,7 @@ impl Recorders {
     pub(crate) fn await_progress<'a>(&self, pods: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let start = Instant::now();
         for pod in pods {
-            wait::until(&format!("{pod} writes"), patience(PATIENCE), || {
+            wait::until(&format!("{pod} writes"), patience(TIMEOUT), || {
                 let told = self.told(pod);
                 ensure!(
                     told.at.is_some_and(|at| at > start),
@@ -201,7 +201,7 @@ impl Recorders {
                 Ok(())
             })
             .and_then(|()| {
-                calmly(&format!("{pod} writes, and Kubernetes reaches it"), PATIENCE, || {
+                calmly(&format!("{pod} writes, and Kubernetes reaches it"), TIMEOUT, || {
                     Tool::new(&self.kubectl)
                         .args(["logs", "--tail=1", pod])
                         .timeout(REACH_LIMIT)
@@ -241,7 +241,7 @@ impl Recorders {
                 .and_then(|line| line.split_whitespace().nth(1));
             Ok(blocks.context("df says nothing")?.parse()?)
         };
-        let before = calmly(&format!("{pod} answers"), PATIENCE, size)?;
+        let before = calmly(&format!("{pod} answers"), TIMEOUT, size)?;
         let claim = format!("data-{pod}");
         let asked = "jsonpath={.spec.resources.requests.storage}";
         let asked = kubectl(cluster, &["get", "pvc", &claim, "-o", asked])?;
@@ -251,7 +251,7 @@ impl Recorders {
             mebibytes + 192
         );
         kubectl(cluster, &["patch", "pvc", &claim, "--patch", &larger])?;
-        calmly("the filesystem is larger", PATIENCE, || {
+        calmly("the filesystem is larger", TIMEOUT, || {
             // The kubelet looks at a pod's volumes about once a minute, or when the pod changes.
             let note = format!("test-grown={}", uptime_ms()? / 3000);
             let changed = ["annotate", "pod", pod, "--overwrite", &note];
@@ -266,7 +266,7 @@ impl Recorders {
     /// Ends the pods, and keeps their volumes.
     pub(crate) fn stop(&self, cluster: &Cluster) -> Result<()> {
         scale(cluster, 0, 0)?;
-        calmly("the recorders are gone", PATIENCE, || {
+        calmly("the recorders are gone", TIMEOUT, || {
             let pods = ["get", "pods", "-l", "test=records", "-o", "name"];
             let pods = cluster.kubectl().args(pods).ok()?;
             ensure!(pods.stdout.trim().is_empty(), "there are {}", pods.stdout.trim());

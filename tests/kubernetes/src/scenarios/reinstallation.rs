@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
 const POD: &str = "recorder-0";
-const PATIENCE: Duration = Duration::from_secs(400);
+const TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The ids of all replicas, if every volume is healthy.
 fn replicas(cluster: &Cluster) -> Result<Vec<Value>> {
@@ -26,7 +26,7 @@ fn replicas(cluster: &Cluster) -> Result<Vec<Value>> {
 }
 
 pub(super) fn prove(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    let before: Vec<Value> = wait::until("all volumes are healthy", PATIENCE, || replicas(cluster))?;
+    let before: Vec<Value> = wait::until("all volumes are healthy", TIMEOUT, || replicas(cluster))?;
     for fault in [Fault::PowerOff, Fault::Reinstall] {
         cluster
             .nodes()
@@ -38,7 +38,7 @@ pub(super) fn prove(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
         .nodes()
         .iter()
         .try_for_each(|node| cluster.inflict(Fault::PowerOn, node))?;
-    let after: Vec<Value> = wait::until("all volumes are healthy again", PATIENCE, || replicas(cluster))?;
+    let after: Vec<Value> = wait::until("all volumes are healthy again", TIMEOUT, || replicas(cluster))?;
     ensure!(after == before, "replicas were rebuilt: {before:?} became {after:?}");
     recorders.await_start(POD, since_ms)?;
     recorders.await_all()?;

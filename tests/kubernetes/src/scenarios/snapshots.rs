@@ -9,7 +9,7 @@ use super::claims::claim;
 use super::typing::calmly;
 use crate::cluster::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(620);
+const TIMEOUT: Duration = Duration::from_secs(620);
 
 const SNAPSHOTS: &str = "apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshot
@@ -32,7 +32,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     };
     let wait_for = |what: &[&str]| -> Result<()> {
         let wait = cluster.kubectl().arg("wait").args(what).arg("--timeout=600s");
-        wait.timeout(PATIENCE).ok()?;
+        wait.timeout(TIMEOUT).ok()?;
         Ok(())
     };
     let shell = |pod: &str, words: &str| -> Result<String> {
@@ -77,7 +77,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         let delete = ["delete", "--wait=false", "--grace-period=1", "-f"];
         cluster.kubectl().args(delete).arg(cluster.commands().join(file)).ok()?;
     }
-    calmly("all volumes and snapshots are gone", PATIENCE, || {
+    calmly("all volumes and snapshots are gone", TIMEOUT, || {
         let left = "persistentvolumes,volumesnapshotcontents,volumegroupsnapshotcontents";
         let left = cluster.kubectl().args(["get", left, "-o", "name"]).ok()?.stdout;
         ensure!(left.trim().is_empty(), "there are {}", left.trim());

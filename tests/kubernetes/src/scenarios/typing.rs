@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 pub(crate) use crate::cluster::calmly;
 
 /// How long an API server may need to answer again, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `kubectl` until it works, and returns what it prints.
 pub(crate) fn kubectl(cluster: &Cluster, args: &[&str]) -> Result<String> {
@@ -49,7 +49,7 @@ pub(crate) fn delete(cluster: &Cluster, name: &str) -> Result<()> {
 
 /// Waits for something that may take minutes.
 pub(crate) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
-    calmly(what, PATIENCE * 5, probe)
+    calmly(what, TIMEOUT * 5, probe)
 }
 
 /// Fields of `KIND/NAME`, by a JSONPath template.

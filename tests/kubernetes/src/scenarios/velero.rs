@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 
 pub(crate) const NODES: u8 = 3;
 const MANUAL: &str = "docs/kubernetes/backup-tools.md";
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 /// Replaces the data of both volumes.
 const WRITE: &str =
     "for to in /data/orders /dev/disk; do dd if=/dev/urandom of=$to bs=1M count=16 conv=fsync || exit; done; sync";
@@ -100,7 +100,7 @@ fn home(cluster: &Cluster) -> PathBuf {
 fn velero(cluster: &Cluster, line: &str) -> Result<()> {
     let home: PathBuf = home(cluster);
     let program = cluster.tool(&home.join("velero"))?.env("HOME", &home);
-    program.args(line.split(' ')).timeout(PATIENCE).ok().map(drop)
+    program.args(line.split(' ')).timeout(TIMEOUT).ok().map(drop)
 }
 
 fn install(cluster: &Cluster, programs: &Path, bucket: &str) -> Result<()> {

@@ -18,7 +18,7 @@ use crate::scenarios::typing::{calmly, kubectl};
 use crate::scenarios::{pool_upgrades, volumes};
 
 /// How long a drain may be held back: replicas of the node that left before are made anew first.
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Lets it happen, and returns to which node it did, or by which provider.
 pub(super) fn happen(
@@ -30,11 +30,11 @@ pub(super) fn happen(
     let node: &String = &pool.nodes[entry.draw % pool.nodes.len()].clone();
     match entry.event {
         Machine::PoolUpgraded => {
-            all_is_well_within(cluster, PATIENCE)?;
+            all_is_well_within(cluster, TIMEOUT)?;
             return pool_upgrades::run_one(pool, recorders, entry.draw).map(str::to_owned);
         }
         Machine::ShutDown => {
-            all_is_well_within(cluster, PATIENCE)?;
+            all_is_well_within(cluster, TIMEOUT)?;
             reboot_gracefully(cluster, node)?;
         }
         Machine::Updated => {
@@ -50,14 +50,14 @@ pub(super) fn happen(
             kubectl(cluster, &["uncordon", node])?;
         }
         Machine::Rebooted => {
-            all_is_well_within(cluster, PATIENCE)?;
+            all_is_well_within(cluster, TIMEOUT)?;
             reboot(cluster, node)?;
         }
         Machine::Removed => {
             drain_patiently(cluster, node)?;
             cluster.inflict(Fault::PowerOff, node)?;
             forget(cluster, node)?;
-            all_is_well_within(cluster, PATIENCE)?;
+            all_is_well_within(cluster, TIMEOUT)?;
             start_blank(cluster, node, entry.draw)?;
         }
         Machine::Replaced => {
@@ -76,8 +76,8 @@ pub(super) fn happen(
 
 /// Waits until the volumes and the meta group have all their replicas. A node may have had one of the meta group only.
 fn await_redundancy(cluster: &Cluster) -> Result<()> {
-    all_is_well_within(cluster, PATIENCE)?;
-    calmly("the meta group is healthy", PATIENCE, || {
+    all_is_well_within(cluster, TIMEOUT)?;
+    calmly("the meta group is healthy", TIMEOUT, || {
         let absent: Vec<String> = volumes::absent_meta_members(cluster)?;
         ensure!(absent.is_empty(), "it lacks {absent:?}");
         Ok(())
@@ -86,7 +86,7 @@ fn await_redundancy(cluster: &Cluster) -> Result<()> {
 
 /// Drains a node as upgrades do: again and again, until its volumes can spare it.
 fn drain_patiently(cluster: &Cluster, node: &str) -> Result<()> {
-    wait::until(&format!("{node} is drained"), PATIENCE, || {
+    wait::until(&format!("{node} is drained"), TIMEOUT, || {
         drain(cluster, node, "60s").ok()
     })?;
     Ok(())

@@ -44,8 +44,8 @@ const EARLIER: &str = "earlier";
 /// The seed and the months of the one that every change goes through.
 const SHORT: (u64, u64) = (3, 2);
 /// How long the last replicas may take to be whole again.
-const PATIENCE: Duration = Duration::from_secs(900);
-const LISTING_PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(900);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What `cargo xtask kube year` takes.
 #[derive(Debug, Args)]
@@ -218,9 +218,9 @@ fn live(cluster: &Cluster, pool: NodePool<'_>, recorders: &Recorders, report: &m
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         .and(second);
     let whole: Result<()> = happened
-        .and_then(|()| faults::all_is_well_within(cluster, PATIENCE))
+        .and_then(|()| faults::all_is_well_within(cluster, TIMEOUT))
         .and_then(|()| installation::await_ready(cluster));
-    let listed: Result<()> = typing::calmly("volumes are listed", LISTING_PATIENCE, || volumes::ill(cluster))
+    let listed: Result<()> = typing::calmly("volumes are listed", LISTING_TIMEOUT, || volumes::ill(cluster))
         .map(|ill| report.degraded = ill.len());
     whole.and(listed)
 }

@@ -15,7 +15,7 @@ use crate::scenarios::recorders::{FILES, Recorders};
 use crate::scenarios::typing::{calmly, kubectl};
 use crate::scenarios::{copies, keys, mistakes, nodes};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const SERVER: &str = "kube-apiserver";
 /// Keeps pods from a node for a moment, beside whatever else does.
 const ELSEWHERE: &str = "elsewhere=please:NoSchedule";
@@ -69,7 +69,7 @@ pub(super) fn happen(cluster: &Cluster, recorders: &Recorders, entry: Entry<Othe
 
 /// Kills a program on the first node that runs it.
 fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<String> {
-    wait::until(&format!("{program} runs somewhere"), PATIENCE, || {
+    wait::until(&format!("{program} runs somewhere"), TIMEOUT, || {
         let nodes = cluster.nodes();
         let mut turn = (0..nodes.len()).map(|step| &nodes[(draw + step) % nodes.len()]);
         let killed = turn.find(|node| kill_on(cluster, node, program).is_ok());
@@ -79,7 +79,7 @@ fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<Strin
 
 fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     let key: &str = ELSEWHERE.split('=').next().unwrap_or_default();
-    let node: String = calmly(&format!("the node of {pod} is tainted"), PATIENCE, || {
+    let node: String = calmly(&format!("the node of {pod} is tainted"), TIMEOUT, || {
         // Asked anew each time: a pool's upgrade may delete that node for good.
         let node: String = node_of(cluster, pod)?;
         cluster
@@ -95,7 +95,7 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     };
     let delete = || kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]);
     let moved = delete().and_then(|_| {
-        calmly(&format!("{pod} is elsewhere"), PATIENCE, || {
+        calmly(&format!("{pod} is elsewhere"), TIMEOUT, || {
             let now = node_of(cluster, pod)?;
             if now == node && is_tainted()? {
                 // Just after a restart of the API server, the scheduler may not have heard of the taint.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{Report, Stage, round};
 
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 const REPAIRED_VOLUMES: usize = 10;
 const REPAIRED_BYTES: u64 = 256 << 20;
 const BALANCED_VOLUMES: usize = 500;
@@ -40,7 +40,7 @@ fn until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Result<Value> {
         if holds(&health) {
             return Ok(health);
         }
-        ensure!(began.elapsed() < PATIENCE, "it does not end: {health}");
+        ensure!(began.elapsed() < TIMEOUT, "it does not end: {health}");
         sleep(Duration::from_secs(1));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::iscsi::{VOLUME_MIB, iops};
 use super::{Report, Stage};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Few enough that no two are adjacent, so each is an entry of its own.
 const SCATTERED: u32 = 20_000;
 
@@ -28,7 +28,7 @@ fn revert(cluster: &Cluster, round: u32) -> Result<f64> {
     let snapshot: &str = &format!("s{round}");
     cluster.json(&["snapshot", "create", "reverted", "--name", snapshot])?;
     let client_s: f64 = f64::from(SCATTERED) / write(cluster, "reverted", SCATTERED)?;
-    wait::until("it is detached", PATIENCE, || {
+    wait::until("it is detached", TIMEOUT, || {
         cluster.json(&["volume", "detach", "reverted"])
     })?;
     let begun: Instant = Instant::now();
@@ -39,7 +39,7 @@ fn revert(cluster: &Cluster, round: u32) -> Result<f64> {
 
 /// Right after a point, when every write moves a block to it.
 fn points(cluster: &Cluster, round: u32, count: u32) -> Result<f64> {
-    wait::until("there is a new point", PATIENCE, || {
+    wait::until("there is a new point", TIMEOUT, || {
         let listed: Value = cluster.json(&["volume", "points", "points"])?;
         ensure!(
             listed["points"]

@@ -2,7 +2,7 @@
 
 use super::scene::{Objects, Scene};
 use super::volume::{Pair, read_by_chunks};
-use crate::Hold;
+use crate::Pin;
 use crate::backup::Committed;
 use crate::collect::Collected;
 use crate::format::{BackupId, Generation, SessionRecord};
@@ -188,19 +188,19 @@ fn a_backup_avoids_condemned_packs_even_of_its_base() {
 fn a_restore_keeps_its_data_while_its_hold_is_not_listed() {
     let mut scene = Scene::new();
     let made: Committed = scene.back_up().unwrap();
-    let hold = Hold {
+    let pin = Pin {
         backup: made.id.clone(),
         id: scene.world.new_id(),
     };
-    scene.repository.hold(&hold, &made.manifest).unwrap();
+    scene.repository.pin(&pin, &made.manifest).unwrap();
     scene.repository.delete(&made.id).unwrap();
     scene.take("holds/");
     scene.collect();
     assert_eq!(
-        read_by_chunks(&scene.repository, &hold).as_ref(),
+        read_by_chunks(&scene.repository, &pin).as_ref(),
         Ok(&scene.volume.values)
     );
-    scene.repository.release(&hold).unwrap();
+    scene.repository.release(&pin).unwrap();
     scene.collect();
     assert_eq!(
         ["packs/", "layers/", "receipts/", "deleted/", "pins/"].map(|folder| scene.count(folder)),
@@ -277,11 +277,11 @@ fn a_default_retention_keeps_only_what_is_young() {
 fn one_step_of_the_clock_ends_no_backup_and_no_restore() {
     let mut scene = Scene::new();
     let made: Committed = scene.back_up().unwrap();
-    let hold = Hold {
+    let pin = Pin {
         backup: made.id.clone(),
         id: scene.world.new_id(),
     };
-    scene.repository.hold(&hold, &made.manifest).unwrap();
+    scene.repository.pin(&pin, &made.manifest).unwrap();
     let running = BackupId {
         session: scene.world.new_id(),
         ..made.id
@@ -311,7 +311,7 @@ fn the_backup_of_a_sleep_stays_while_a_copy_of_its_cluster_needs_it() {
             .unwrap()
     };
     assert!(may_go_after(0), "nothing sleeps in it before it is held");
-    scene.repository.hold(&Hold::of_sleep(&id), &manifest).unwrap();
+    scene.repository.pin(&Pin::of_sleep(&id), &manifest).unwrap();
     for _ in 0..3 {
         assert_eq!([100, 100, 3].map(may_go_after), [false; 3]);
         scene.repository.note_needed(&id).unwrap();

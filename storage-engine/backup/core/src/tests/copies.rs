@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use super::sites::{Clusters, Content, Disk, Model, content, roles};
 use super::volume::LOST;
 use super::world::World;
-use crate::copy::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, Site as _, release};
 use crate::mutation::{Mutation, SEEDED};
+use crate::replication::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, Site as _, release};
 use crate::{Error, Result};
 
 const SEEDS: u64 = 60;

@@ -2,7 +2,7 @@
 
 use super::copies::{Run, promote};
 use super::sites::{Content, Disk, Model, content};
-use crate::copy::{Journal, Replicator};
+use crate::replication::{Journal, Replicator};
 use crate::{Error, Result};
 
 fn key(site: &'static str) -> (&'static str, String) {

@@ -10,7 +10,7 @@ use super::volume::{LOST, Volume, read_by_chunks, restore};
 use crate::backup::Committed;
 use crate::format::BLOCK_BYTES;
 use crate::mutation::{Mutation, SEEDED};
-use crate::{Error, Hold};
+use crate::{Error, Pin};
 
 const SEEDS: u64 = 12;
 const ROUNDS: u16 = 12;
@@ -71,10 +71,10 @@ fn holds(seed: u64) -> bool {
         scene.world.state().lives.clear();
         let made: Committed = first.or_else(|_| scene.back_up()).unwrap();
         model.unsaved = &model.unsaved & &model.unreadable;
-        let (expected, hold): (Vec<u16>, Hold) = (model.showing(&model.unsaved), Hold::of_sleep(&made.id));
+        let (expected, pin): (Vec<u16>, Pin) = (model.showing(&model.unsaved), Pin::of_sleep(&made.id));
         made.warnings.is_empty()
             && restore(&scene.repository, &made.id).as_ref() == Ok(&expected)
-            && read_by_chunks(&scene.repository, &hold) == Ok(expected)
+            && read_by_chunks(&scene.repository, &pin) == Ok(expected)
     })
 }
 

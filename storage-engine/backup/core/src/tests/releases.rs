@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::copies::{Run, promote, volumes};
 use super::sites::{Content, Disk, Model};
 use crate::Result;
-use crate::copy::{Journal, Replicator, Settings, Site, release};
 use crate::mutation::{Mutation, SEEDED};
+use crate::replication::{Journal, Replicator, Settings, Site, release};
 
 /// Runs `job` in the west, with `meanwhile` before its call number `pause`. Returns whether it got so far.
 fn interleave(

@@ -3,8 +3,8 @@
 use super::copies::{Run, promote, volumes};
 use super::sites::{Content, Disk};
 use crate::Result;
-use crate::copy::release;
 use crate::mutation::{Mutation, SEEDED};
+use crate::replication::release;
 
 fn with_data<T>(run: &Run, work: impl FnOnce(&mut Disk) -> T) -> T {
     work(

@@ -13,7 +13,7 @@ use crate::backup::Request;
 use crate::format::{BackupId, Generation, Manifest, Origin};
 use crate::mutation::{Mutation, SEEDED};
 use crate::receipts::{deletion, receipt};
-use crate::{Error, Hold, Repository, Result};
+use crate::{Error, Pin, Repository, Result};
 
 const SEEDS: u64 = 200;
 const ROUNDS: usize = 14;
@@ -124,27 +124,27 @@ impl Run {
         let Ok(manifest) = repository.manifest(id) else {
             return Ok(());
         };
-        let hold = Hold {
+        let pin = Pin {
             backup: id.clone(),
             id: self.world.new_id(),
         };
-        repository.hold(&hold, &manifest)?;
+        repository.pin(&pin, &manifest)?;
         repository.delete(id)?;
         if self.pick(2) == 0 {
             repository.collect(self.world.collection(u64::MAX, false))?;
         }
-        if read_by_chunks(repository, &hold)? != self.expected.lock().unwrap()[&id.name] {
+        if read_by_chunks(repository, &pin)? != self.expected.lock().unwrap()[&id.name] {
             return Err(Error::Failed(format!("the chunks of {id} hold something else")));
         }
-        repository.release(&hold)
+        repository.release(&pin)
     }
 
     fn finish(&self) -> Vec<String> {
         while self.world.state().land_late_request() {}
         self.world.state().now += 10_000;
         let repository: Repository = self.world.repository(0);
-        for hold in repository.holds().unwrap().into_keys() {
-            repository.release(&hold).unwrap();
+        for pin in repository.pins().unwrap().into_keys() {
+            repository.release(&pin).unwrap();
         }
         // A receipt that was written late, or a refused deletion that took another's record back, leaves a backup missing.
         let forgets: bool = !repository.missing(None).unwrap().is_empty();

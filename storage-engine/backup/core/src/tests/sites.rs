@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::volume::{LOST, Pair, Volume};
 use super::world::World;
 use crate::backup::{Blocks, Changes, Side, Source};
-use crate::copy::{DIVERGED_PREFIX, Mark, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Lost, Run};
+use crate::replication::{DIVERGED_PREFIX, Mark, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
 use crate::store::Span;
 use crate::{Error, Pending, Result};
 
@@ -254,7 +254,7 @@ impl Site for Model<'_> {
             if disk.token.take_if(|own| *own == token).is_some() && !disk.is_dismissed {
                 let role: Role = roles(self.world)
                     .into_iter()
-                    .rfind(|role| role.phase_of(self.site) == Some(crate::copy::Phase::Primary))
+                    .rfind(|role| role.phase_of(self.site) == Some(crate::replication::Phase::Primary))
                     .unwrap();
                 if std::mem::replace(&mut disk.since, role.since) != role.since {
                     disk.seen = clusters.content_of(&role.round.unwrap(), volume).unwrap().clone();

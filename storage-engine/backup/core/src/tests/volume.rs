@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::backup::{Blocks, Change, Changes, Request, Side, Source};
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Manifest, Run, Subject};
 use crate::restore::{Checkpoint, Sink};
-use crate::{Error, Hold, Index, Pending, Repository, Result};
+use crate::{Error, Index, Pending, Pin, Repository, Result};
 
 /// The value of a block that cannot be read.
 pub(super) const LOST: u16 = u16::MAX - 1;
@@ -165,11 +165,11 @@ pub(super) fn restore(repository: &Repository, id: &BackupId) -> Result<Vec<u16>
 }
 
 /// As clients read a volume that is being restored: here from its end.
-pub(super) fn read_by_chunks(repository: &Repository, hold: &Hold) -> Result<Vec<u16>> {
+pub(super) fn read_by_chunks(repository: &Repository, pin: &Pin) -> Result<Vec<u16>> {
     let (manifest, known, blocks): (Manifest, Index, u64) = (
-        repository.held(hold)?,
+        repository.pinned(pin)?,
         Index::default(),
-        hold.backup.size_bytes / BLOCK_BYTES,
+        pin.backup.size_bytes / BLOCK_BYTES,
     );
     let mut values: Vec<u16> = vec![u16::MAX; index(blocks.next_multiple_of(64))];
     mark_lost(&mut values, &manifest);

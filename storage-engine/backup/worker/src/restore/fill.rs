@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_api::control as api;
 use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
 use cairn_backup_core::restore::{Checkpoint, Sink};
-use cairn_backup_core::{Error, Hold, Index, Repository, Result};
+use cairn_backup_core::{Error, Index, Pin, Repository, Result};
 use cairn_backup_store::now_unix_s;
 use cairn_client::reports::RESTORE_DUE;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
 static INDEX: LazyLock<Index> = LazyLock::new(Index::default);
 
-/// The label's value: the hold, the volume's id, the checkpoint, and the volume's generation. Earlier releases read it only without the last.
+/// The label's value: the pin, the volume's id, the checkpoint, and the volume's generation. Earlier releases read it only without the last.
 #[derive(Serialize, Deserialize)]
 struct Noted(
     Id,
@@ -60,9 +60,9 @@ const fn is_zero(generation: &u32) -> bool {
 
 impl Noted {
     /// The checkpoint that is valid for this volume. A late worker may have labelled the successor of its own.
-    fn read(volume: &api::Volume, hold: Id) -> Option<Checkpoint> {
+    fn read(volume: &api::Volume, pin: Id) -> Option<Checkpoint> {
         let Self(held, volume_id, checkpoint, generation) = serde_json::from_str(volume.labels.get(PROGRESS)?).ok()?;
-        ((held, volume_id, generation) == (hold, volume.volume_id, volume.generation)).then_some(checkpoint)
+        ((held, volume_id, generation) == (pin, volume.volume_id, volume.generation)).then_some(checkpoint)
     }
 }
 
@@ -96,14 +96,14 @@ impl Cluster {
         if volume.asleep {
             return self.fill_with(repository, &self.wake(&volume.name)?, progress, on_damage);
         }
-        let hold: Hold = origin_of(volume)
+        let pin: Pin = origin_of(volume)
             .ok_or_else(|| Error::Conflict(format!("volume '{}' was not restored from a backup", volume.name)))?;
         let job = Job {
             cluster: self,
             repository,
             volume,
-            manifest: repository.held(&hold)?,
-            hold,
+            manifest: repository.pinned(&pin)?,
+            pin,
             is_over: AtomicBool::new(false),
             reported_unix_s: AtomicU64::new(0),
             on_damage,
@@ -117,7 +117,7 @@ impl Cluster {
                     Err(Error::NotFound(_))
                 ))
         {
-            release(repository, &job.hold);
+            release(repository, &job.pin);
         }
         filled
     }
@@ -127,7 +127,7 @@ struct Job<'a> {
     cluster: &'a Cluster,
     repository: &'a Repository,
     volume: &'a api::Volume,
-    hold: Hold,
+    pin: Pin,
     manifest: Manifest,
     /// One of the two threads has ended.
     is_over: AtomicBool,
@@ -159,10 +159,10 @@ impl Job<'_> {
                 now.name
             )));
         }
-        Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.hold.id).unwrap_or_default())))
+        Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.pin.id).unwrap_or_default())))
     }
 
-    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its hold then stays until a
+    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its pin then stays until a
     /// collection finds that replica whole.
     fn is_needless(&self) -> bool {
         let is_needed = |now: api::Volume| {
@@ -305,7 +305,7 @@ impl Job<'_> {
             progress,
         };
         self.repository
-            .restore(&self.hold.backup, &self.manifest, from, &mut writer)?;
+            .restore(&self.pin.backup, &self.manifest, from, &mut writer)?;
         writer.complete(u64::MAX)
     }
 }
@@ -354,16 +354,15 @@ impl Sink for Writer<'_> {
     }
 
     fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<()> {
-        let Job { hold, volume, .. } = self.job;
+        let Job { pin, volume, .. } = self.job;
         self.send()?;
         // The last block waits for the digest.
         self.complete(
             checkpoint
                 .block()
-                .min((hold.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
+                .min((pin.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
         )?;
-        let noted: String =
-            serde_json::json!(Noted(hold.id, volume.volume_id, checkpoint, self.generation)).to_string();
+        let noted: String = serde_json::json!(Noted(pin.id, volume.volume_id, checkpoint, self.generation)).to_string();
         match self.job.cluster.label(&volume.name, [(PROGRESS, noted)]) {
             // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
             Err(Error::Invalid(_)) => Ok(()),
@@ -380,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_counts_only_in_its_generation() {
-        let (hold, checkpoint): (Id, Checkpoint) = (Id(Default::default()), Checkpoint::default());
+        let (pin, checkpoint): (Id, Checkpoint) = (Id(Default::default()), Checkpoint::default());
         let counts = |label: &Value| {
             [0, 1, 2].map(|generation: u32| {
                 let volume: api::Volume = api::Volume {
@@ -389,12 +388,12 @@ mod tests {
                     labels: [(PROGRESS.to_owned(), label.to_string())].into(),
                     ..Default::default()
                 };
-                Noted::read(&volume, hold).is_some()
+                Noted::read(&volume, pin).is_some()
             })
         };
-        let released: Value = json!([hold, 7, checkpoint]);
-        assert_eq!(json!(Noted(hold, 7, checkpoint, 0)), released);
+        let released: Value = json!([pin, 7, checkpoint]);
+        assert_eq!(json!(Noted(pin, 7, checkpoint, 0)), released);
         assert_eq!(counts(&released), [true, false, false]);
-        assert_eq!(counts(&json!(Noted(hold, 7, checkpoint, 1))), [false, true, false]);
+        assert_eq!(counts(&json!(Noted(pin, 7, checkpoint, 1))), [false, true, false]);
     }
 }

@@ -1,12 +1,12 @@
 //! Restores a backup into a new volume, which is usable immediately.
 //!
-//! The backup is pinned with a hold, and the volume is created with that hold as its origin. Any worker with access to the target can then
+//! The backup is pinned, and the volume is created with that pin as its origin. Any worker with access to the target can then
 //! fill the volume, and one that runs `attend` for the cluster does so automatically.
 
 mod attend;
 mod fill;
 mod link;
-mod rehearse;
+mod test_restore;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_backup_core::format::{BackupId, Id};
-use cairn_backup_core::{Error, Hold, Repository, Result};
+use cairn_backup_core::{Error, Pin, Repository, Result};
 use cairn_backup_store::random;
 use tonic::{Code, Status};
 
@@ -23,8 +23,8 @@ use crate::cluster::Cluster;
 pub use attend::{TargetSource, attend};
 
 /// What a volume was restored from, or is being.
-pub fn origin_of(volume: &api::Volume) -> Option<Hold> {
-    Hold::parse(&volume.origin.as_ref()?.backup)
+pub fn origin_of(volume: &api::Volume) -> Option<Pin> {
+    Pin::parse(&volume.origin.as_ref()?.backup)
 }
 
 /// Whether a volume needs its origin no more.
@@ -32,17 +32,17 @@ pub fn is_whole(volume: &api::Volume) -> bool {
     volume.origin.as_ref().is_none_or(|origin| origin.whole)
 }
 
-/// Holds a backup for a new volume. Who may only read the repository restores all the same, and gets a warning.
-pub fn hold(repository: &Repository, backup: &BackupId) -> Result<(Hold, Option<String>)> {
-    let hold = Hold {
+/// Pins a backup for a new volume. Who may only read the repository restores all the same, and gets a warning.
+pub fn pin(repository: &Repository, backup: &BackupId) -> Result<(Pin, Option<String>)> {
+    let pin = Pin {
         backup: backup.clone(),
         id: Id(random()?),
     };
-    match repository.hold(&hold, &repository.manifest(backup)?) {
-        Ok(()) => Ok((hold, None)),
+    match repository.pin(&pin, &repository.manifest(backup)?) {
+        Ok(()) => Ok((pin, None)),
         Err(error @ (Error::Unavailable(_) | Error::NotFound(_))) => Err(error),
         Err(error) => Ok((
-            hold,
+            pin,
             Some(format!(
                 "do not delete backup {backup} until it is restored: it cannot be protected from deletion: {error}"
             )),
@@ -50,16 +50,16 @@ pub fn hold(repository: &Repository, backup: &BackupId) -> Result<(Hold, Option<
     }
 }
 
-/// Who may not delete leaves that to a collection. The hold of a sleep goes with its backup, which another cluster may need.
-pub fn release(repository: &Repository, hold: &Hold) {
-    if *hold != Hold::of_sleep(&hold.backup)
-        && let Err(error) = repository.release(hold)
+/// Who may not delete leaves that to a collection. The pin of a sleep goes with its backup, which another cluster may need.
+pub fn release(repository: &Repository, pin: &Pin) {
+    if *pin != Pin::of_sleep(&pin.backup)
+        && let Err(error) = repository.release(pin)
     {
-        tracing::info!(%hold, %error, "a hold stays until it expires");
+        tracing::info!(%pin, %error, "a hold stays until it expires");
     }
 }
 
-/// Whether a creation that ended so has surely made no volume with its hold. After any other error one may be there, and in use.
+/// Whether a creation that ended so has surely made no volume with its pin. After any other error one may be there, and in use.
 pub fn is_refusal(status: &Status) -> bool {
     Reason::of(status).is_some()
         || is_unsupported(status.code())
@@ -79,17 +79,17 @@ pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Vol
 }
 
 impl Cluster {
-    /// Releases the holds that restores have kept for a lagging replica, once that has caught up.
+    /// Releases the pins that restores have kept for a lagging replica, once that has caught up.
     pub(crate) fn release_finished(&self, repository: &Repository) -> Result<()> {
-        let mut holds: BTreeMap<Hold, u64> = repository.holds()?;
-        holds.retain(|hold, _| *hold != Hold::of_sleep(&hold.backup));
-        if holds.is_empty() {
+        let mut pins: BTreeMap<Pin, u64> = repository.pins()?;
+        pins.retain(|pin, _| *pin != Pin::of_sleep(&pin.backup));
+        if pins.is_empty() {
             return Ok(());
         }
         self.each_volume(|volume| {
             let is_finished: bool = volume.origin.as_ref().is_some_and(|own| own.whole && !own.still_needed);
-            if let Some(hold) = origin_of(volume).filter(|hold| is_finished && holds.contains_key(hold)) {
-                release(repository, &hold);
+            if let Some(pin) = origin_of(volume).filter(|pin| is_finished && pins.contains_key(pin)) {
+                release(repository, &pin);
             }
         })
     }
@@ -98,13 +98,13 @@ impl Cluster {
     pub fn create_from(
         &self,
         repository: &Repository,
-        hold: &Hold,
+        pin: &Pin,
         path: String,
         like: api::CreateVolumeRequest,
     ) -> Result<api::Volume> {
         let request = api::CreateVolumeRequest {
             source_snapshot: path,
-            source_backup: hold.to_string(),
+            source_backup: pin.to_string(),
             ..like
         };
         // The last attempt says nothing of the others, nor does one that is cut off.
@@ -118,11 +118,11 @@ impl Cluster {
                     .inspect_err(|status| unrefused.update(|count| count - u32::from(is_refusal(status))))
             });
         let may_be_used: bool = match &made {
-            Ok(volume) => origin_of(volume).as_ref() == Some(hold),
+            Ok(volume) => origin_of(volume).as_ref() == Some(pin),
             Err(_) => unrefused.get() > 0,
         };
         if !may_be_used {
-            release(repository, hold);
+            release(repository, pin);
         }
         made
     }

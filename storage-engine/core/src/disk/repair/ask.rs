@@ -15,7 +15,7 @@ use cairn_format::peer::{PeerMessage, RepairRefusal, RepairReply, RepairRequest,
 use super::findings::{Verdict, address};
 use super::known::KnownDamage;
 use super::{Consumer, Ended, RepairOutcome};
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{Damage, DiskFault};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -32,7 +32,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A block that was asked for during so long, and not all members have answered, counts as lost: longer than the restart
 /// of a node takes, shorter than most initiators' patience with a device.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Failed reads of a block alone before it is lost. A copy makes the loss permanent, so one transient error must not be enough.
 const PROBES_MIN: u32 = 3;
 
@@ -166,7 +166,7 @@ impl Asking {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Finds what is lost for `consumer`, who hears of the end through [`super::Repairs::take_ended`].
     pub(crate) fn repair(&mut self, loss: &Loss, mut peers: Vec<DiskId>, consumer: Consumer) {
         // Donors have another log, so they are not asked for entries.

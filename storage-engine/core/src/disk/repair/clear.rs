@@ -14,7 +14,7 @@
 //!
 //! # Restarts
 //! A start does not need the header of a segment that the log is not in. So a segment that is not free, and has no header, has either
-//! lost it to a fault, or was marked as a suspect by [`Shared::mark_suspects`] or by the zeros before its quarantine. A start suspects
+//! lost it to a fault, or was marked as a suspect by [`DiskContext::mark_suspects`] or by the zeros before its quarantine. A start suspects
 //! all of them. Checkpoints that spare a start the headers store which are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use bytes::Bytes;
 use cairn_api::units::BLOCK_SIZE;
 
 use super::heal::{Heal, REWRITES_MAX};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::segments::Role;
 use crate::time::Timestamp;
 
@@ -62,7 +62,7 @@ const fn zeros_at(block: u64, data: Bytes) -> Heal {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// This block cannot be read, or has not kept a write.
     pub(crate) fn note_bad_sector(&mut self, block: u64) {
         self.repairs.clearing.suspects.insert(self.segments.segment_of(block));

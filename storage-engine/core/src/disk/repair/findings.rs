@@ -8,14 +8,14 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
 
-use super::ask::{Loss, PATIENCE};
-use crate::disk::Shared;
+use super::ask::{Loss, TIMEOUT};
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 /// Findings that wait: the blocks of all repairs that can be under way.
 const WAITING_MAX: usize = 4096;
 /// Read errors of a cable, a controller or a hot drive end within this time, and leave the block intact.
-pub(crate) const READ_ERROR_PATIENCE: Duration = Duration::from_secs(3600);
+pub(crate) const READ_ERROR_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// What was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +41,7 @@ pub(super) fn address(source: RepairSource, at: u64) -> Option<u64> {
     (source == RepairSource::Volume).then_some(at)
 }
 
-impl Shared {
+impl DiskContext {
     /// The payload of an entry has no address here, and is not listed.
     pub(super) fn note_finding(&mut self, group: GroupId, lba: Option<u64>, block: u64, verdict: Verdict) {
         let Some(lba) = lba else { return };
@@ -86,12 +86,12 @@ impl Shared {
 
     /// Whether a block of the disk has been failing for longer than members are waited for.
     pub(crate) fn has_long_failed(&self, block: u64) -> bool {
-        self.has_failed_for(block, PATIENCE)
+        self.has_failed_for(block, TIMEOUT)
     }
 
     /// Whether it has been failing for longer than a read error takes to pass.
     pub(crate) fn is_long_unreadable(&self, block: u64) -> bool {
-        self.has_failed_for(block, READ_ERROR_PATIENCE)
+        self.has_failed_for(block, READ_ERROR_TIMEOUT)
     }
 
     fn has_failed_for(&self, block: u64, time: Duration) -> bool {

@@ -11,7 +11,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use super::findings::Verdict;
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{Damage, DiskFault, Effect, IoId};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -117,7 +117,7 @@ impl Healing {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Plans to write `data` back to a damaged block of the disk; `crc` is what the map says of it.
     pub(super) fn heal(&mut self, group: GroupId, lba: Option<u64>, block: u64, crc: u32, data: &Bytes) {
         let is_right = data.len() == BLOCK_SIZE as usize && cairn_format::checksum::crc32c(data) == crc;

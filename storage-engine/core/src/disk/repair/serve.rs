@@ -14,7 +14,7 @@ use cairn_format::peer::{
 };
 
 use super::findings::{Verdict, address};
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::log::{FrameRead, parse_frame_entries};
 use crate::mutation::mutated;
@@ -79,7 +79,7 @@ impl Serving {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Answers without a block.
     pub(crate) fn refuse_repair(&mut self, to: DiskId, request: &RepairRequest, why: RepairRefusal) {
         let reply = RepairReply {

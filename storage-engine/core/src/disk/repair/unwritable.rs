@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 
 use super::heal::{Heal, Owner};
-use crate::disk::{Shared, blocks_match};
+use crate::disk::{DiskContext, blocks_match};
 
 /// Blocks whose bytes are kept: 16 MiB. The others are fetched again when they are needed.
 const BLOCKS_MAX: usize = 4096;
@@ -48,7 +48,7 @@ impl Unwritable {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// Writes each of them once more, in case the fault has passed.
     pub(super) fn rewrite_unwritable(&mut self) {
         for (&block, (owner, kept)) in &self.repairs.unwritable.blocks {

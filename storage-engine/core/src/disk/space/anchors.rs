@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{Effect, IoId};
 use crate::mutation::mutated;
 
@@ -39,16 +39,16 @@ impl Anchors {
     }
 
     /// Writes what is next; true if all is written.
-    pub(crate) fn secure(&mut self, shared: &mut Shared) -> bool {
-        if mutated!(shared.seeded, AnchorLandsLate) {
+    pub(crate) fn secure(&mut self, context: &mut DiskContext) -> bool {
+        if mutated!(context.seeded, AnchorLandsLate) {
             return true;
         }
         if self.io.is_none()
             && let Some(offset) = self.due.pop_front()
         {
-            let io = shared.io.next();
+            let io = context.io.next();
             let buffers = vec![self.chosen.encode()];
-            shared.effects.push(Effect::Write { io, offset, buffers });
+            context.effects.push(Effect::Write { io, offset, buffers });
             self.io = Some(io);
         }
         self.io.is_none()

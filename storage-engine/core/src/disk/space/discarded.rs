@@ -19,7 +19,7 @@ use super::retired::RetiredMaps;
 use super::segments::{Role, Segments};
 use super::stretch::{self, PagedLeaf, Stretch};
 use crate::disk::pager::Pager;
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::map::{BlockMap, Dismantled, Weight};
 use crate::time::Timestamp;
@@ -107,7 +107,7 @@ impl DiscardedMaps {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// A map is given up.
     pub(crate) fn discard_map(&mut self, group: GroupId, mut map: BlockMap) {
         self.discarded

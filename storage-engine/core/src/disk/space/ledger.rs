@@ -26,7 +26,7 @@ use crate::capacity::{
     reserve_segments,
 };
 use crate::config::CoreConfig;
-use crate::disk::{Room, Shared};
+use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
 
 /// What the maps may take for each block of capacity at no charge: enough for data that was written block by block.
@@ -143,7 +143,7 @@ impl Ledger {
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// The disk has another geometry. All reservations stay.
     pub(crate) fn renew_limits(&mut self) {
         let (new, ledger): (Ledger, &mut Ledger) = (Ledger::new(&self.config), &mut self.ledger);

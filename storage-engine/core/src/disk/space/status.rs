@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::capacity::capacity_blocks;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{Report, SpaceStatus};
 use crate::time::Timestamp;
 
@@ -18,20 +18,20 @@ pub(crate) struct Teller {
 }
 
 impl Teller {
-    pub(crate) fn tick(&mut self, shared: &mut Shared) {
-        if shared.now < self.next {
+    pub(crate) fn tick(&mut self, context: &mut DiskContext) {
+        if context.now < self.next {
             return;
         }
-        self.next = shared.now.after(TOLD_EVERY);
-        let status = shared.space_status();
+        self.next = context.now.after(TOLD_EVERY);
+        let status = context.space_status();
         if status != self.last {
             self.last = status;
-            shared.report(Report::Space(status));
+            context.report(Report::Space(status));
         }
     }
 }
 
-impl Shared {
+impl DiskContext {
     /// What the disk's space is used for.
     pub(crate) fn space_status(&self) -> SpaceStatus {
         let geometry = &self.config.geometry;

@@ -6,7 +6,7 @@
 use cairn_format::frame::FRAME_HEADER_BYTES_MAX;
 use cairn_format::superblock::Geometry;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::log::recovery::LONG_FRAME_BYTES;
 
 /// What a start should have to read of the log.
@@ -14,7 +14,7 @@ const START_BYTES: u64 = 768 << 20;
 const SEGMENTS_MIN: u32 = 4;
 const SEGMENTS_MAX: u32 = 256;
 
-impl Shared {
+impl DiskContext {
     /// Unless it is set, a thirty-second of the disk.
     pub(crate) fn window_segments_max(&self) -> usize {
         let set: Option<u32> = self.config.limits.space.window_segments_max;

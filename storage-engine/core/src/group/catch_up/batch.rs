@@ -9,7 +9,7 @@ use cairn_format::portion::{Portion, Row};
 
 use super::cut::{cut, record_blocks};
 use super::pull::reply_cost;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::lost::note_received;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
@@ -89,7 +89,7 @@ impl Batches {
     /// Adds a reply, and writes its data. Returns the bytes of that, or `None` if the log has no space for them.
     pub(super) fn push(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         group: GroupId,
         portions: Vec<(Portion, Bytes)>,
         kept: Vec<KeptSlots>,
@@ -102,7 +102,7 @@ impl Batches {
             rows: BTreeMap::new(),
             unplaced: BTreeMap::new(),
             last: Ticket(0),
-            sequence: shared.log.next_sequence(),
+            sequence: context.log.next_sequence(),
             kept,
             cost_bytes: reply_cost(bytes),
         };
@@ -114,7 +114,7 @@ impl Batches {
                 records.extend(cut(
                     Portion { owner, rows },
                     data,
-                    record_blocks(&shared.config.geometry),
+                    record_blocks(&context.config.geometry),
                 ));
             }
         }
@@ -122,13 +122,13 @@ impl Batches {
             .iter()
             .map(|(portion, _)| u64::from(portion.data_blocks()) + 1)
             .sum::<u64>()
-            > shared.log.free_blocks()
+            > context.log.free_blocks()
         {
             return None;
         }
         for (portion, payload) in records {
-            note_received(shared, group, &portion, &payload);
-            batch.last = shared.log.push(Record::StageBlocks {
+            note_received(context, group, &portion, &payload);
+            batch.last = context.log.push(Record::StageBlocks {
                 group,
                 portion: portion.clone(),
                 payload,

@@ -23,7 +23,7 @@ use raft::Progress;
 
 use super::super::Group;
 use super::super::window::TURN_BYTES;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::Backlog;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -59,8 +59,8 @@ impl Rate {
         self.0 -= self.0.div_ceil(RATE_TICKS);
     }
 
-    fn bytes_per_s(self, shared: &Shared) -> u64 {
-        let micros: u128 = shared.config.timing.tick.as_micros().max(1) * u128::from(RATE_TICKS);
+    fn bytes_per_s(self, context: &DiskContext) -> u64 {
+        let micros: u128 = context.config.timing.tick.as_micros().max(1) * u128::from(RATE_TICKS);
         u64::try_from(u128::from(self.0) * 1_000_000 / micros).unwrap_or(u64::MAX)
     }
 }
@@ -75,18 +75,18 @@ struct Intake {
 }
 
 impl Intake {
-    fn tick(&mut self, shared: &Shared, disk: DiskId) {
-        let link_bytes: u64 = shared.links.sent_bytes(disk);
+    fn tick(&mut self, context: &DiskContext, disk: DiskId) {
+        let link_bytes: u64 = context.links.sent_bytes(disk);
         self.rate.tick();
         self.rate.0 += link_bytes.saturating_sub(self.link_bytes.replace(link_bytes).unwrap_or(link_bytes));
         self.written_per_s = self
             .written_per_s
-            .max(shared.ledger.writers.bytes_per_s(shared.config.timing.tick));
+            .max(context.ledger.writers.bytes_per_s(context.config.timing.tick));
     }
 
     /// Whether most of it is for other volumes, and half of it would leave all writers together above their floor.
-    fn is_ample(&self, shared: &Shared, own: Rate) -> bool {
-        self.rate.0 / 2 > own.0 && self.rate.bytes_per_s(shared) / 2 > self.written_per_s / FLOOR_PART
+    fn is_ample(&self, context: &DiskContext, own: Rate) -> bool {
+        self.rate.0 / 2 > own.0 && self.rate.bytes_per_s(context) / 2 > self.written_per_s / FLOOR_PART
     }
 }
 
@@ -155,8 +155,8 @@ impl Convergence {
     }
 
     /// So much payload was proposed.
-    pub(in crate::group) fn written(&mut self, shared: &Shared, bytes: u64) {
-        self.free_rate.0 += bytes * u64::from(!self.is_slowing(shared.now));
+    pub(in crate::group) fn written(&mut self, context: &DiskContext, bytes: u64) {
+        self.free_rate.0 += bytes * u64::from(!self.is_slowing(context.now));
         if self.laggards.is_empty() {
             return;
         }
@@ -169,7 +169,7 @@ impl Convergence {
         let pause: Duration = Duration::from_nanos(bytes * 1_000_000_000 / floor.max(self.delayed_bytes / DELAY_S_MAX));
         let from: Timestamp = self
             .floor_ready
-            .clamp(shared.now.before(shared.config.timing.tick), shared.now);
+            .clamp(context.now.before(context.config.timing.tick), context.now);
         self.floor_ready = from.after(if self.is_client_remote {
             pause.min(PAUSE_MAX)
         } else {
@@ -182,79 +182,79 @@ impl Group {
     /// Proposes a client's write, now or when the members that catch up allow it.
     pub(in crate::group) fn write_or_delay(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         origin: Origin,
         header: EntryHeader,
         payload: Bytes,
     ) {
         self.convergence.is_client_remote = matches!(origin, Origin::Peer(..));
-        if self.convergence.delayed.is_empty() && self.convergence.admits_write(shared.now) {
-            return self.write(shared, origin, &header, payload);
+        if self.convergence.delayed.is_empty() && self.convergence.admits_write(context.now) {
+            return self.write(context, origin, &header, payload);
         }
-        if !self.convergence.is_slowing(shared.now) {
+        if !self.convergence.is_slowing(context.now) {
             tracing::info!(group = %self.spec.group, "slowing writes so that a replica can catch up");
         }
-        self.convergence.slowed_until = shared.now.after(SLOWED_FOR);
+        self.convergence.slowed_until = context.now.after(SLOWED_FOR);
         self.convergence.delayed_bytes += payload.len() as u64;
         self.convergence.delayed.push_back((origin, header, payload));
     }
 
-    pub(in crate::group) fn admit_delayed_writes(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn admit_delayed_writes(&mut self, context: &mut DiskContext) {
         while !self.convergence.delayed.is_empty()
-            && self.convergence.admits_write(shared.now)
+            && self.convergence.admits_write(context.now)
             && let Some((origin, header, payload)) = self.convergence.delayed.pop_front()
         {
             self.convergence.delayed_bytes -= payload.len() as u64;
-            self.write(shared, origin, &header, payload);
+            self.write(context, origin, &header, payload);
         }
     }
 
     /// Leadership has ended.
-    pub(in crate::group) fn refuse_delayed_writes(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn refuse_delayed_writes(&mut self, context: &mut DiskContext) {
         for (origin, ..) in std::mem::take(&mut self.convergence).delayed {
-            self.refuse_not_leading(shared, origin);
+            self.refuse_not_leading(context, origin);
         }
     }
 
     /// Time passes for a leader.
-    pub(super) fn tick_convergence(&mut self, shared: &Shared) {
-        if !self.convergence.is_slowing(shared.now) {
+    pub(super) fn tick_convergence(&mut self, context: &DiskContext) {
+        if !self.convergence.is_slowing(context.now) {
             self.convergence.free_rate.tick();
         }
-        if !self.rooms.is_any_catching_up() {
+        if !self.follower_space.is_any_catching_up() {
             return self.convergence.laggards.clear();
         }
         let mut before: Vec<Laggard> = std::mem::take(&mut self.convergence.laggards);
-        for replica in Vec::from_iter(self.rooms.catching_up(self.node.raft.raft_log.committed)) {
+        for replica in Vec::from_iter(self.follower_space.catching_up(self.node.raft.raft_log.committed)) {
             let mut laggard: Laggard = before
                 .extract_if(.., |laggard| laggard.replica == replica)
                 .next()
-                .unwrap_or_else(|| self.new_laggard(shared, replica));
+                .unwrap_or_else(|| self.new_laggard(context, replica));
             if self.serving.is_rate_limited(replica)
-                || (!self.membership.is_voter(replica) && shared.catch_up.is_binding(shared.now))
+                || (!self.membership.is_voter(replica) && context.catch_up.is_binding(context.now))
             {
-                laggard.spares_until = laggard.spares_until.max(shared.now.after(SLOWED_FOR));
+                laggard.spares_until = laggard.spares_until.max(context.now.after(SLOWED_FOR));
             }
             laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
-            laggard.floor = self.floor_for(shared, &mut laggard);
+            laggard.floor = self.floor_for(context, &mut laggard);
             laggard.rate.tick();
-            if self.is_live(shared, replica)
-                && let Some(disk) = self.address(replica).filter(|disk| shared.links.is_up(*disk))
+            if self.is_live(context, replica)
+                && let Some(disk) = self.address(replica).filter(|disk| context.links.is_up(*disk))
             {
-                laggard.intake.tick(shared, disk);
-                if shared.now >= laggard.spares_until {
-                    self.convergence.relapse_until = shared.now.after(SLOWNESS_TOLERATED);
+                laggard.intake.tick(context, disk);
+                if context.now >= laggard.spares_until {
+                    self.convergence.relapse_until = context.now.after(SLOWNESS_TOLERATED);
                 }
-                self.skip_overwritten(shared, replica, &mut laggard.considered_bytes);
+                self.skip_overwritten(context, replica, &mut laggard.considered_bytes);
                 self.convergence.laggards.push(laggard);
             }
         }
     }
 
-    fn new_laggard(&self, shared: &Shared, replica: ReplicaId) -> Laggard {
-        let is_only_slow: bool = self.rooms.is_only_slow(replica);
+    fn new_laggard(&self, context: &DiskContext, replica: ReplicaId) -> Laggard {
+        let is_only_slow: bool = self.follower_space.is_only_slow(replica);
         let is_relapse: bool =
-            is_only_slow && (shared.now < self.convergence.relapse_until || !self.membership.is_voter(replica));
+            is_only_slow && (context.now < self.convergence.relapse_until || !self.membership.is_voter(replica));
         let data_bytes: u64 = if is_relapse {
             0
         } else {
@@ -269,38 +269,38 @@ impl Group {
             intake: Intake::default(),
             floor: None,
             above_floor_until: Timestamp::default(),
-            spares_until: shared
+            spares_until: context
                 .now
                 .after(SLOWNESS_TOLERATED * u32::from(is_only_slow && !is_relapse)),
             considered_bytes: 0,
         }
     }
 
-    fn floor_for(&self, shared: &Shared, laggard: &mut Laggard) -> Option<u64> {
+    fn floor_for(&self, context: &DiskContext, laggard: &mut Laggard) -> Option<u64> {
         let may_be_sick: bool = self.membership.is_voter(laggard.replica)
             && laggard.reading_ticks.count_ones() < u16::BITS / 2
-            && !laggard.intake.is_ample(shared, laggard.rate);
+            && !laggard.intake.is_ample(context, laggard.rate);
         let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
-        let share: u64 = DISK_FLOOR_MIN.div_ceil(shared.ledger.writers.shares());
-        let floor: u64 = share.max(self.convergence.free_rate.bytes_per_s(shared) / part);
-        if laggard.rate.bytes_per_s(shared) > floor {
-            laggard.above_floor_until = shared
+        let share: u64 = DISK_FLOOR_MIN.div_ceil(context.ledger.writers.shares());
+        let floor: u64 = share.max(self.convergence.free_rate.bytes_per_s(context) / part);
+        if laggard.rate.bytes_per_s(context) > floor {
+            laggard.above_floor_until = context
                 .now
                 .after(Duration::from_nanos(TURN_BYTES as u64 * 1_000_000_000 / floor));
         }
-        let may_slow: bool = (laggard.spares_until..laggard.above_floor_until).contains(&shared.now)
+        let may_slow: bool = (laggard.spares_until..laggard.above_floor_until).contains(&context.now)
             && !self.succession.is_stalled(laggard.replica)
-            && !mutated!(shared.seeded, WritersNeverSlowed);
+            && !mutated!(context.seeded, WritersNeverSlowed);
         may_slow.then_some(floor)
     }
 
-    pub(in crate::group) fn backlogs(&self, shared: &Shared) -> Vec<Backlog> {
+    pub(in crate::group) fn backlogs(&self, context: &DiskContext) -> Vec<Backlog> {
         let backlog = |laggard: &Laggard| {
             let progress: Option<&Progress> = self.node.raft.prs().get(laggard.replica.get());
             let reached: u64 = progress.map_or(0, |progress| progress.matched.max(progress.pending_snapshot));
             Backlog {
                 replica: laggard.replica,
-                bytes_per_s: laggard.rate.bytes_per_s(shared),
+                bytes_per_s: laggard.rate.bytes_per_s(context),
                 log_bytes: self.node.store().bytes_after(reached),
             }
         };

@@ -12,7 +12,7 @@ use cairn_api::ids::ReplicaId;
 use cairn_format::peer::Urgency;
 
 use super::super::{BASE, Group};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 
 /// A new learner is given the log only if there are no more entries in it, and no more blocks in the volume.
 const LITTLE: u64 = 1024;
@@ -21,14 +21,14 @@ const READ_BYTES_MIN: u64 = 16 << 10;
 
 impl Group {
     /// It is the group's turn at the throttle.
-    pub(crate) fn resume_catch_up(&mut self, shared: &mut Shared) {
-        self.ask_next(shared);
-        self.serve_streams(shared);
+    pub(crate) fn resume_catch_up(&mut self, context: &mut DiskContext) {
+        self.ask_next(context);
+        self.serve_streams(context);
     }
 
-    pub(super) fn urgency(&self, shared: &Shared, replica: ReplicaId) -> Urgency {
+    pub(super) fn urgency(&self, context: &DiskContext, replica: ReplicaId) -> Urgency {
         let follows =
-            |voter: &ReplicaId| self.is_live(shared, *voter) && self.matched(*voter) >= self.node.store().truncated();
+            |voter: &ReplicaId| self.is_live(context, *voter) && self.matched(*voter) >= self.node.store().truncated();
         if self.membership.is_voter(replica)
             && self.other_voters().filter(follows).count() < self.membership.voters.len() / 2
         {
@@ -41,22 +41,23 @@ impl Group {
     }
 
     /// Whether an administrator keeps this replica from being rebuilt.
-    pub(super) fn is_paused(&self, shared: &Shared, replica: ReplicaId) -> bool {
-        shared.are_rebuilds_paused && !self.is_external() && self.urgency(shared, replica) != Urgency::Needed
+    pub(super) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        context.are_rebuilds_paused && !self.is_external() && self.urgency(context, replica) != Urgency::Needed
     }
 
     /// Whether the replica may be sent more now. If the throttle is in the way, the group is resumed when it is its turn.
-    pub(in crate::group) fn may_feed(&self, shared: &mut Shared, replica: ReplicaId) -> bool {
-        !self.is_paused(shared, replica)
-            && (self.urgency(shared, replica) != Urgency::Normal || shared.throttle.admits(self.spec.group, shared.now))
+    pub(in crate::group) fn may_feed(&self, context: &mut DiskContext, replica: ReplicaId) -> bool {
+        !self.is_paused(context, replica)
+            && (self.urgency(context, replica) != Urgency::Normal
+                || context.throttle.admits(self.spec.group, context.now))
     }
 
     /// It is sent so many bytes, which took so many reads.
-    pub(in crate::group) fn fed(&self, shared: &mut Shared, replica: ReplicaId, bytes: u64, reads: u64) {
-        let is_charged: bool = self.urgency(shared, replica) == Urgency::Normal;
-        shared
+    pub(in crate::group) fn fed(&self, context: &mut DiskContext, replica: ReplicaId, bytes: u64, reads: u64) {
+        let is_charged: bool = self.urgency(context, replica) == Urgency::Normal;
+        context
             .throttle
-            .moved(shared.now, bytes.max(reads * READ_BYTES_MIN) * u64::from(is_charged));
+            .moved(context.now, bytes.max(reads * READ_BYTES_MIN) * u64::from(is_charged));
     }
 
     /// Whether the entries from `first` on are throttled: those to a learner, until it was sent all that is applied.
@@ -65,7 +66,7 @@ impl Group {
     }
 
     /// Forgets the first entry, so that a learner that has nothing is offered the state.
-    pub(in crate::group) fn prefer_state(&mut self, shared: &Shared) {
+    pub(in crate::group) fn prefer_state(&mut self, context: &DiskContext) {
         if self
             .membership
             .learners
@@ -73,7 +74,7 @@ impl Group {
             .any(|learner| self.matched(learner.replica) == 0)
             && self.is_leader()
             && !self.is_external()
-            && shared.config.limits.log_kept_max != 0
+            && context.config.limits.log_kept_max != 0
             && (self.applied > LITTLE || self.map.blocks_in_all() > LITTLE)
         {
             self.node.mut_store().truncate_front(BASE + 1);

@@ -11,7 +11,7 @@ use super::super::Group;
 use super::super::follower_read::Completeness;
 use super::super::members::PendingRevision;
 use super::super::storage::snapshot_for;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 use crate::membership::Membership;
@@ -24,17 +24,17 @@ impl Group {
     }
 
     /// A checkpoint that has this transfer of the replica is durable.
-    pub(crate) fn transfer_stored(&mut self, shared: &mut Shared, stored: &Transfer) {
+    pub(crate) fn transfer_stored(&mut self, context: &mut DiskContext, stored: &Transfer) {
         if let Some(receiver) = &mut self.receiver {
             receiver.is_stored = stored.completed().is_some() && self.map.transfer() == Some(stored);
-            shared.pager.wait(self.spec.group);
+            context.pager.wait(self.spec.group);
         }
     }
 
     /// Shows raft-rs the offer, if everything that belongs to it is durable here.
-    pub(in crate::group) fn try_install(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn try_install(&mut self, context: &mut DiskContext) {
         let Some(receiver) = &self.receiver else { return };
-        let is_hasty: bool = mutated!(shared.seeded, InstalledBeforeCheckpoint)
+        let is_hasty: bool = mutated!(context.seeded, InstalledBeforeCheckpoint)
             && self.map.transfer().and_then(Transfer::completed).is_some();
         // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
         let is_quiet = self.persists.is_empty() && self.is_map_at_rest() && !self.is_installing() && !self.is_leader();
@@ -47,7 +47,7 @@ impl Group {
             self.restoring = self.receiver.take();
         } else {
             tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
-            self.abandon_transfer(shared);
+            self.abandon_transfer(context);
         }
     }
 
@@ -59,25 +59,25 @@ impl Group {
         clippy::expect_used,
         reason = "the invariant above; going on would diverge from the other replicas"
     )]
-    pub(in crate::group) fn install(&mut self, shared: &mut Shared, index: u64, number: u64) -> Ticket {
+    pub(in crate::group) fn install(&mut self, context: &mut DiskContext, index: u64, number: u64) -> Ticket {
         let receiver = self.restoring.take().expect("a state was received");
         let state = receiver.offer.state;
         assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
         let group: GroupId = self.spec.group;
         if self.is_external() {
-            shared.log.push(Record::StageBegin {
+            context.log.push(Record::StageBegin {
                 group,
                 mark: state.index,
                 term: state.term,
                 have: LogIndex(self.applied),
             });
             // So that a checkpoint in progress does not count the entries of the log that goes.
-            shared.discard_map(group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+            context.discard_map(group, std::mem::replace(&mut self.map, BlockMap::new(0)));
         } else {
             self.map.install_transfer(&state);
-            self.book_transfer(shared);
+            self.book_transfer(context);
             // Earlier releases cannot open the last one.
-            shared.wants_checkpoint = true;
+            context.wants_checkpoint = true;
         }
         // All of it is contained in the state.
         self.unapplied.clear();
@@ -88,15 +88,15 @@ impl Group {
         (self.epoch, self.holder) = (state.epoch, state.holder);
         self.reservations.clone_from(&state.reservations);
         (self.applied, self.applied_term) = (index, state.term.get());
-        self.uncount_kept(shared, index);
+        self.uncount_kept(context, index);
         self.node.mut_store().restore_to(&state);
         self.fetches.clear();
         self.installing = Some(number);
         self.is_crowded_out = false;
-        self.lacks_nothing(shared);
+        self.lacks_nothing(context);
         self.floor = None;
         tracing::info!(%group, index, blocks = receiver.offer.blocks, "caught up with a state of the leader's");
-        let ticket = shared.log.push(Record::StageDone { group, state });
+        let ticket = context.log.push(Record::StageDone { group, state });
         if self.membership.revision > self.durable_revision {
             self.pending_revision = Some(PendingRevision {
                 record: ticket,

@@ -19,7 +19,7 @@ use raft::eraftpb::Message;
 use raft::{ProgressState, SnapshotStatus};
 
 use super::super::Group;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 /// Election time-outs after which a mark that nobody needs is dropped: long enough for a replica that was restarted to come back.
@@ -58,22 +58,22 @@ impl Leading {
 
 impl Group {
     /// Sees to it that those who need a state can be offered one.
-    pub(in crate::group) fn serve_lagging(&mut self, shared: &Shared) {
+    pub(in crate::group) fn serve_lagging(&mut self, context: &DiskContext) {
         let wanted = self.node.mut_store().take_snapshots_wanted();
-        if wanted.iter().all(|replica| self.is_paused(shared, *replica)) || !self.is_leader() {
+        if wanted.iter().all(|replica| self.is_paused(context, *replica)) || !self.is_leader() {
             return;
         }
         // Made before a learner came it is of no use to it; whoever uses it comes first.
         let is_of_use = |state: &VolumeState| wanted.iter().all(|replica| state.has_member(*replica));
-        if !self.marked_state().is_some_and(is_of_use) && !self.is_mark_used(shared) {
+        if !self.marked_state().is_some_and(is_of_use) && !self.is_mark_used(context) {
             self.drop_mark();
             self.make_mark();
-            self.leading.needed = shared.now;
+            self.leading.needed = context.now;
         }
     }
 
-    fn is_mark_used(&self, shared: &Shared) -> bool {
-        let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.is_recent(shared, *replica, *heard);
+    fn is_mark_used(&self, context: &DiskContext) -> bool {
+        let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.is_recent(context, *replica, *heard);
         self.mark.is_some() && self.leading.heard.iter().any(is_recent)
     }
 
@@ -98,30 +98,30 @@ impl Group {
     }
 
     /// Time passes for a leader.
-    pub(in crate::group) fn tick_leading(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn tick_leading(&mut self, context: &mut DiskContext) {
         if !self.is_leader() {
             return;
         }
-        self.tick_followers(shared);
-        self.tick_convergence(shared);
+        self.tick_followers(context);
+        self.tick_convergence(context);
         if self.mark.is_some() {
-            self.yield_space(shared, true);
+            self.yield_space(context, true);
         }
-        let timeout = shared.config.timing.election_timeout();
-        let now = shared.now;
+        let timeout = context.config.timing.election_timeout();
+        let now = context.now;
         let mut silent = Vec::new();
         let mut is_needed = false;
         let mark = self.mark_state().map_or(u64::MAX, |state| state.index.get());
-        let held_from = self.applied.saturating_sub(shared.config.limits.log_kept_max);
+        let held_from = self.applied.saturating_sub(context.config.limits.log_kept_max);
         for (replica, progress) in self.node.raft.prs().iter() {
             let replica = ReplicaId(*replica);
             if progress.state == ProgressState::Snapshot {
                 let heard = self.leading.heard.get(&replica);
-                let is_silent = heard.is_none_or(|heard| !self.is_recent(shared, replica, *heard));
+                let is_silent = heard.is_none_or(|heard| !self.is_recent(context, replica, *heard));
                 if is_silent {
                     silent.push(replica);
                 } else {
-                    is_needed |= !self.rooms.is_stuck(replica, now);
+                    is_needed |= !self.follower_space.is_stuck(replica, now);
                 }
             } else if replica != self.replica && progress.matched < held_from {
                 // On its way from the mark to where the log would begin without it, if it gets on at all.
@@ -130,7 +130,7 @@ impl Group {
                     (*matched, *since) = (progress.matched, now);
                 }
                 let since: Timestamp = *since;
-                is_needed |= progress.matched >= mark && self.is_recent(shared, replica, since);
+                is_needed |= progress.matched >= mark && self.is_recent(context, replica, since);
             }
         }
         for replica in silent {
@@ -154,7 +154,7 @@ impl Group {
             .raft
             .prs()
             .iter()
-            .filter(|(replica, _)| self.rooms.is_stuck(ReplicaId(**replica), now));
+            .filter(|(replica, _)| self.follower_space.is_stuck(ReplicaId(**replica), now));
         let Some(next) = stuck
             .map(|(_, progress)| (progress.matched + 1).min(self.applied))
             .max()
@@ -167,11 +167,11 @@ impl Group {
     }
 
     /// raft-rs sends its snapshot: only the offer leaves.
-    pub(in crate::group) fn send_offer(&mut self, shared: &mut Shared, message: &Message) {
+    pub(in crate::group) fn send_offer(&mut self, context: &mut DiskContext, message: &Message) {
         let to = ReplicaId(message.to);
-        self.discard_appends(shared, to, 0);
-        self.rooms.note_absence(to);
-        if self.is_paused(shared, to) {
+        self.discard_appends(context, to, 0);
+        self.follower_space.note_absence(to);
+        if self.is_paused(context, to) {
             return;
         }
         let index = LogIndex(message.get_snapshot().get_metadata().index);
@@ -187,13 +187,13 @@ impl Group {
             // It has that state, and the log does not reach back to it. The next tick probes it again, for the next round.
             self.leading.heard.remove(&to);
             // Only a voter makes another receiver go through the addresses again.
-            if self.membership.is_voter(to) || !self.is_mark_used(shared) {
+            if self.membership.is_voter(to) || !self.is_mark_used(context) {
                 self.leading.outrun += 1;
                 self.drop_mark();
             }
             return;
         }
-        self.leading.heard.insert(to, shared.now);
+        self.leading.heard.insert(to, context.now);
         let offer = CatchUpOffer {
             group: self.spec.group,
             from: self.replica,
@@ -202,7 +202,7 @@ impl Group {
             blocks: self.mark.as_ref().map_or(0, |mark| mark.blocks),
             state,
         };
-        shared.send_grant(disk);
-        shared.send(disk, PeerMessage::CatchUpOffer(offer));
+        context.send_grant(disk);
+        context.send(disk, PeerMessage::CatchUpOffer(offer));
     }
 }

@@ -17,7 +17,7 @@ use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
 use super::{REPLY_ROOM_BLOCKS, Receiver};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::map::{LEAF_SLOTS, StagedRow};
 use crate::mutation::mutated;
@@ -86,16 +86,16 @@ impl Receiver {
     }
 
     /// The administrator's limit in bytes a second, or 0.
-    fn rate_limit(&self, shared: &Shared) -> u64 {
+    fn rate_limit(&self, context: &DiskContext) -> u64 {
         if self.urgency == Urgency::Needed {
             0
         } else {
-            shared.config.limits.catch_up_rate
+            context.config.limits.catch_up_rate
         }
     }
 
     /// The request for what comes next, with nothing granted yet; `None` if all has come.
-    fn request(&mut self, shared: &Shared, transfer: &Transfer) -> Option<CatchUpRequest> {
+    fn request(&mut self, context: &DiskContext, transfer: &Transfer) -> Option<CatchUpRequest> {
         let at: u64 = Some(self.batches.end().unwrap_or(transfer.staged.end)).filter(|at| *at != END)?;
         let known: Prefix = transfer
             .earlier
@@ -110,10 +110,10 @@ impl Receiver {
             group: self.offer.group,
             mark: transfer.staged.mark,
             mark_term: transfer.term,
-            have: LogIndex(known.mark.get() + u64::from(mutated!(shared.seeded, KeepsWhatItHasNot)) * 64),
+            have: LogIndex(known.mark.get() + u64::from(mutated!(context.seeded, KeepsWhatItHasNot)) * 64),
             filled_blocks: known.filled_blocks,
             at: Lba(at),
-            stream: shared.links.serves_streams(self.source).then_some(StreamGrant {
+            stream: context.links.serves_streams(self.source).then_some(StreamGrant {
                 id: self.stream_last,
                 received_bytes: 0,
                 limit_bytes: 0,
@@ -125,25 +125,25 @@ impl Receiver {
     }
 
     /// What may be in flight now. If a rate is in the way, the group is resumed in time.
-    fn open_bytes(&self, shared: &mut Shared) -> u64 {
-        let limit: u64 = self.rate_limit(shared);
-        if limit != 0 && !shared.catch_up.admits(self.offer.group, shared.now) {
+    fn open_bytes(&self, context: &mut DiskContext) -> u64 {
+        let limit: u64 = self.rate_limit(context);
+        if limit != 0 && !context.catch_up.admits(self.offer.group, context.now) {
             return 0;
         }
-        if shared.log.free_blocks() < REPLY_ROOM_BLOCKS
-            || (self.is_throttled() && !shared.throttle.admits(self.offer.group, shared.now))
+        if context.log.free_blocks() < REPLY_ROOM_BLOCKS
+            || (self.is_throttled() && !context.throttle.admits(self.offer.group, context.now))
         {
             return 0;
         }
-        let has_clients: bool = self.is_throttled() && shared.throttle.has_clients(shared.now);
+        let has_clients: bool = self.is_throttled() && context.throttle.has_clients(context.now);
         let bounds: [Option<u64>; 5] = [
-            Some(shared.window_bytes_max().min(shared.config.limits.receive_bytes_max) as u64),
-            Some(shared.log.free_blocks() * BLOCK_BYTES),
-            Some(shared.room_to_catch_up(self.offer.group, false) * BLOCK_BYTES),
+            Some(context.window_bytes_max().min(context.config.limits.receive_bytes_max) as u64),
+            Some(context.log.free_blocks() * BLOCK_BYTES),
+            Some(context.room_to_catch_up(self.offer.group, false) * BLOCK_BYTES),
             (limit != 0).then(|| self.round_trip.window_bytes(limit, LIMITED_SPAN)),
-            has_clients.then(|| self.round_trip.window_bytes(shared.throttle.rate(), THROTTLED_SPAN)),
+            has_clients.then(|| self.round_trip.window_bytes(context.throttle.rate(), THROTTLED_SPAN)),
         ];
-        let window: u64 = bounds.into_iter().flatten().min().unwrap_or(0) / shared.catch_up.receivers();
+        let window: u64 = bounds.into_iter().flatten().min().unwrap_or(0) / context.catch_up.receivers();
         window.max(REPLY_BYTES_MIN).saturating_sub(self.batches.waiting_bytes())
     }
 
@@ -164,8 +164,8 @@ impl Receiver {
 
 impl Group {
     /// Grants what may come now, and repeats a grant that has not been used up.
-    pub(crate) fn ask_next(&mut self, shared: &mut Shared) {
-        if self.yield_space(shared, true) {
+    pub(crate) fn ask_next(&mut self, context: &mut DiskContext) {
+        if self.yield_space(context, true) {
             return;
         }
         let Some((receiver, transfer)) = self
@@ -177,41 +177,41 @@ impl Group {
             return;
         };
         let is_old =
-            |asked: &OpenRequest| shared.now.since(asked.sent_at) >= shared.config.timing.election_timeout() / 4;
+            |asked: &OpenRequest| context.now.since(asked.sent_at) >= context.config.timing.election_timeout() / 4;
         let is_repeat_due: bool = receiver.asked.as_ref().is_some_and(is_old);
         // After its link has broken, a peer may be of another release.
         receiver.asked.take_if(|asked| {
             asked
                 .request
                 .stream
-                .map_or(is_repeat_due, |_| !shared.links.serves_streams(receiver.source))
+                .map_or(is_repeat_due, |_| !context.links.serves_streams(receiver.source))
         });
         let open: Option<CatchUpRequest> = receiver.asked.as_ref().map(|asked| asked.request.clone());
-        let Some(mut request) = open.or_else(|| receiver.request(shared, transfer)) else {
+        let Some(mut request) = open.or_else(|| receiver.request(context, transfer)) else {
             return;
         };
-        let open_bytes: u64 = receiver.open_bytes(shared);
+        let open_bytes: u64 = receiver.open_bytes(context);
         let is_due: bool = match &mut request.stream {
             None => receiver.asked.is_none() && open_bytes > 0,
             Some(grant) if open_bytes > grant.limit_bytes.saturating_sub(grant.received_bytes) => {
-                receiver.round_trip.before_grant(grant, shared.now);
+                receiver.round_trip.before_grant(grant, context.now);
                 grant.limit_bytes = grant.received_bytes + open_bytes;
-                grant.is_rate_limited = shared.catch_up.is_binding(shared.now);
+                grant.is_rate_limited = context.catch_up.is_binding(context.now);
                 true
             }
             Some(grant) => is_repeat_due && grant.limit_bytes > grant.received_bytes,
         };
         if is_due {
-            shared.send(receiver.source, PeerMessage::CatchUpRequest(request.clone()));
+            context.send(receiver.source, PeerMessage::CatchUpRequest(request.clone()));
             receiver.asked = Some(OpenRequest {
                 request,
-                sent_at: shared.now,
+                sent_at: context.now,
             });
         }
     }
 
     /// A portion of the state has come, or the word that there is no such state.
-    pub(crate) fn catch_up_reply(&mut self, shared: &mut Shared, from: DiskId, reply: CatchUpReply) {
+    pub(crate) fn catch_up_reply(&mut self, context: &mut DiskContext, from: DiskId, reply: CatchUpReply) {
         let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.source == from) else {
             return;
         };
@@ -244,10 +244,10 @@ impl Group {
             receiver.asked = None;
             return;
         }
-        (receiver.urgency, receiver.heard) = (urgency, shared.now);
+        (receiver.urgency, receiver.heard) = (urgency, context.now);
         let Some(bytes) = receiver
             .batches
-            .push(shared, self.spec.group, portions, kept, (end.0, receiver.in_full))
+            .push(context, self.spec.group, portions, kept, (end.0, receiver.in_full))
         else {
             receiver.asked = None;
             return;
@@ -257,12 +257,15 @@ impl Group {
         let paid: Option<u64> = bytes
             .checked_shr(stream.map_or(self.states_begun - 1, |_| 0))
             .filter(|_| receiver.is_throttled());
-        shared.throttle.moved(shared.now, paid.unwrap_or(0));
-        shared
-            .catch_up
-            .came(shared.now, bytes, receiver.rate_limit(shared), receiver.round_trip.mean);
-        shared.report(Report::CaughtUp { bytes });
-        self.ask_next(shared);
+        context.throttle.moved(context.now, paid.unwrap_or(0));
+        context.catch_up.came(
+            context.now,
+            bytes,
+            receiver.rate_limit(context),
+            receiver.round_trip.mean,
+        );
+        context.report(Report::CaughtUp { bytes });
+        self.ask_next(context);
     }
 }
 

@@ -12,7 +12,7 @@ use super::super::Group;
 use super::batch::Batches;
 use super::install::snapshot_message;
 use super::pull::{OpenRequest, RoundTrip};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::CatchUpStatus;
 use crate::log::Record;
 use crate::time::Timestamp;
@@ -63,7 +63,7 @@ impl Group {
     }
 
     /// A leader offers a state to this replica.
-    pub(crate) fn offered(&mut self, shared: &mut Shared, disk: DiskId, offer: CatchUpOffer) {
+    pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, offer: CatchUpOffer) {
         let is_cut: bool = offer.state.size_blocks == 0;
         let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
         if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
@@ -79,7 +79,7 @@ impl Group {
             // raft-rs tells the leader how far the log goes: it restores nothing.
             return self.step_raft(snapshot_message(&offer));
         }
-        if !self.is_staging() && self.is_to_renew(shared, &offer) {
+        if !self.is_staging() && self.is_to_renew(context, &offer) {
             self.renewal = Some(offer);
             return;
         }
@@ -88,15 +88,15 @@ impl Group {
                 if offer.term >= receiver.offer.term {
                     receiver.asked.take_if(|_| receiver.source != disk);
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
-                    receiver.heard = shared.now;
-                    self.lacks_nothing(shared);
+                    receiver.heard = context.now;
+                    self.lacks_nothing(context);
                 }
             }
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
-            _ => self.begin_receiving(shared, disk, offer),
+            _ => self.begin_receiving(context, disk, offer),
         }
-        self.renewal = self.renewal_in_place(shared);
-        self.ask_next(shared);
+        self.renewal = self.renewal_in_place(context);
+        self.ask_next(context);
     }
 
     /// Whether the log leads to the state that ends with this entry.
@@ -111,7 +111,7 @@ impl Group {
     }
 
     /// If it cannot begin now, the leader repeats the offer.
-    fn begin_receiving(&mut self, shared: &mut Shared, source: DiskId, offer: CatchUpOffer) {
+    fn begin_receiving(&mut self, context: &mut DiskContext, source: DiskId, offer: CatchUpOffer) {
         let (group, have, state): (GroupId, LogIndex, &VolumeState) =
             (self.spec.group, LogIndex(self.applied), &offer.state);
         if self.is_rolling_back() || !self.is_map_at_rest() {
@@ -120,17 +120,17 @@ impl Group {
         self.drop_mark();
         if !self.map.may_stage(have, state) || state.size_blocks < self.map.size_blocks() {
             tracing::warn!(%group, mark = %state.index, "the offered state does not follow from what the block map has");
-            return self.abandon_transfer(shared);
+            return self.abandon_transfer(context);
         }
-        let Some(held_blocks) = self.admit_transfer(shared, &offer) else {
+        let Some(held_blocks) = self.admit_transfer(context, &offer) else {
             return;
         };
         // A returning replica has most of the map already, and must not wait for hours behind a rebuild.
         let own_blocks: u64 = self.map.lasting_blocks() * u64::from(have.get() > super::super::BASE);
-        if !shared.catch_up.may_begin(
+        if !context.catch_up.may_begin(
             group,
             offer.blocks.saturating_sub(own_blocks).saturating_mul(SLOT_BYTES),
-            shared.config.limits.map_bytes_max,
+            context.config.limits.map_bytes_max,
         ) {
             return;
         }
@@ -138,24 +138,24 @@ impl Group {
         if !self.is_external() && self.transfer_target() != Some(state.last()) {
             self.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
-            shared.log.push(Record::StageBegin {
+            context.log.push(Record::StageBegin {
                 group,
                 mark: state.index,
                 term: CHECKPOINTED,
                 have,
             });
         }
-        shared.wants_checkpoint |= self.map.transfer().and_then(Transfer::completed).is_some();
+        context.wants_checkpoint |= self.map.transfer().and_then(Transfer::completed).is_some();
         self.states_begun = self.states_begun.saturating_add(1);
-        self.lacks_nothing(shared);
+        self.lacks_nothing(context);
         self.receiver = Some(Receiver {
             offer,
             source,
-            heard: shared.now,
+            heard: context.now,
             is_gone: false,
             in_full: false,
             asked: None,
-            stream_last: shared.now.as_nanos(),
+            stream_last: context.now.as_nanos(),
             round_trip: RoundTrip::default(),
             urgency: Urgency::Normal,
             batches: Batches::default(),
@@ -163,21 +163,21 @@ impl Group {
             is_stored: self.is_external(),
             bytes: 0,
         });
-        self.book_transfer(shared);
+        self.book_transfer(context);
     }
 
     /// Time passes: what was asked for and did not come is asked for again.
-    pub(in crate::group) fn tick_receiver(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn tick_receiver(&mut self, context: &mut DiskContext) {
         if !self.is_staging() {
             return;
         }
         if self.transfer_target().is_some_and(|target| self.needs_no(target)) {
-            self.abandon_transfer(shared);
+            self.abandon_transfer(context);
         }
         self.receiver
-            .take_if(|receiver| shared.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
-        self.book_transfer(shared);
-        self.ask_next(shared);
+            .take_if(|receiver| context.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
+        self.book_transfer(context);
+        self.ask_next(context);
     }
 
     /// Whether it pulls a state from a leader.

@@ -32,7 +32,7 @@ use raft::RaftLog;
 use raft::eraftpb::HardState;
 
 use super::super::{BASE, BASE_ENTRY, Group, GroupLog, Recovered};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::mutation::mutated;
 
 impl Recovered {
@@ -52,12 +52,12 @@ impl Recovered {
 impl Group {
     /// Whether the replica is to give its own state up for the one that is offered: what it has received beside its own had to be given
     /// up for want of room, and would have to be again.
-    pub(super) fn is_to_renew(&self, shared: &Shared, offer: &CatchUpOffer) -> bool {
-        let room: u64 = shared.room_to_catch_up(self.spec.group, self.may_overdraw);
+    pub(super) fn is_to_renew(&self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
+        let room: u64 = context.room_to_catch_up(self.spec.group, self.may_overdraw);
         let own = self.map.space().stored();
         let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;
-        self.is_crowded_out && is_hopeless && fits && !mutated!(shared.seeded, NeverRenewed)
+        self.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
     }
 
     /// The offer for which the replica is to begin anew.
@@ -81,8 +81,8 @@ impl Group {
     }
 
     /// All up to here is applied.
-    pub(in crate::group) fn note_floor(&mut self, shared: &mut Shared) {
-        shared.wants_checkpoint |= self.floor.take_if(|floor| floor.index.get() <= self.applied).is_some();
+    pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext) {
+        context.wants_checkpoint |= self.floor.take_if(|floor| floor.index.get() <= self.applied).is_some();
     }
 
     /// Whether the sender of a request for a vote may have it as far as the floor is concerned.

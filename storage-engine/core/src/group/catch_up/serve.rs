@@ -20,7 +20,7 @@ use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{Origin, ReadPurpose, Shared, StateRow, blocks_match};
+use crate::disk::{DiskContext, Origin, ReadPurpose, StateRow, blocks_match};
 use crate::event::DiskFault;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
@@ -61,7 +61,7 @@ struct Stream {
 }
 
 impl Stream {
-    fn is_continued_by(&self, request: &CatchUpRequest, shared: &Shared) -> bool {
+    fn is_continued_by(&self, request: &CatchUpRequest, context: &DiskContext) -> bool {
         match self.request.stream.zip(request.stream) {
             Some((own, other)) => {
                 own.id == other.id && (self.request.mark, self.request.have) == (request.mark, request.have)
@@ -71,7 +71,7 @@ impl Stream {
                 self.request == *request
                     && (self.at.is_some()
                         || !self.answers.is_empty()
-                        || shared.now.since(self.since) < shared.config.timing.election_timeout())
+                        || context.now.since(self.since) < context.config.timing.election_timeout())
             }
         }
     }
@@ -115,31 +115,31 @@ impl Serving {
 
 impl Group {
     /// A member asks for portions of the state at the mark.
-    pub(crate) fn catch_up_request(&mut self, shared: &mut Shared, from: DiskId, request: CatchUpRequest) {
+    pub(crate) fn catch_up_request(&mut self, context: &mut DiskContext, from: DiskId, request: CatchUpRequest) {
         let Some(replica) = self.replica_on(from) else {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
             return;
         };
         if !self.has_state_for(&request) {
-            self.end_streams(shared, Some(replica));
-            shared.send(
+            self.end_streams(context, Some(replica));
+            context.send(
                 from,
                 reply(&request, request.at, Urgency::Normal, Vec::new(), CatchUpOutcome::Gone),
             );
             return;
         }
-        if !shared.links.is_up(from) {
+        if !context.links.is_up(from) {
             return;
         }
-        self.leading.heard(replica, shared.now);
+        self.leading.heard(replica, context.now);
         if request.stream.is_none() {
-            shared.send_grant(from);
+            context.send_grant(from);
         }
         match self
             .serving
             .streams
             .iter_mut()
-            .find(|stream| stream.replica == replica && stream.is_continued_by(&request, shared))
+            .find(|stream| stream.replica == replica && stream.is_continued_by(&request, context))
         {
             Some(stream) => {
                 let limit = |request: &CatchUpRequest| request.stream.map(|grant| grant.limit_bytes);
@@ -148,11 +148,11 @@ impl Group {
                 }
             }
             None => {
-                self.end_streams(shared, Some(replica));
+                self.end_streams(context, Some(replica));
                 self.serving.streams.push(Stream {
                     to: from,
                     replica,
-                    since: shared.now,
+                    since: context.now,
                     at: Some(request.at),
                     sent_bytes: request.stream.map_or(0, |grant| grant.received_bytes),
                     answers: VecDeque::new(),
@@ -161,16 +161,16 @@ impl Group {
                 });
             }
         }
-        self.serve_streams(shared);
+        self.serve_streams(context);
     }
 
     /// The leaves that a stream waits for may have been loaded.
-    pub(crate) fn resume_stream(&mut self, shared: &mut Shared, to: ReplicaId) {
+    pub(crate) fn resume_stream(&mut self, context: &mut DiskContext, to: ReplicaId) {
         self.serving
             .streams
             .iter_mut()
             .for_each(|stream| stream.is_paging &= stream.replica != to);
-        self.serve_streams(shared);
+        self.serve_streams(context);
     }
 
     fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
@@ -178,13 +178,13 @@ impl Group {
     }
 
     /// Forgets the stream of one member, or of all.
-    pub(in crate::group) fn end_streams(&mut self, shared: &mut Shared, only: Option<ReplicaId>) {
+    pub(in crate::group) fn end_streams(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         for stream in self
             .serving
             .streams
             .extract_if(.., |stream| only.is_none_or(|only| only == stream.replica))
         {
-            shared.read_ended(
+            context.read_ended(
                 Origin::Peer(stream.to, 0),
                 stream.answers.iter().map(StateAnswer::bytes).sum(),
             );
@@ -192,19 +192,19 @@ impl Group {
     }
 
     /// Begins the answers that grants, links and the throttle allow.
-    pub(in crate::group) fn serve_streams(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn serve_streams(&mut self, context: &mut DiskContext) {
         if !self.serving.streams.is_empty() {
-            self.begin_answers(shared);
+            self.begin_answers(context);
         }
     }
 
     #[inline(never)]
-    fn begin_answers(&mut self, shared: &mut Shared) {
+    fn begin_answers(&mut self, context: &mut DiskContext) {
         if self.mark.is_none() {
-            return self.end_streams(shared, None);
+            return self.end_streams(context, None);
         }
         for _ in 0..ANSWERS_AT_ONCE {
-            let Some(place) = (0..self.serving.streams.len()).find(|place| self.begin_answer(shared, *place)) else {
+            let Some(place) = (0..self.serving.streams.len()).find(|place| self.begin_answer(context, *place)) else {
                 return;
             };
             // Streams take turns at the throttle.
@@ -212,7 +212,7 @@ impl Group {
         }
     }
 
-    fn begin_answer(&mut self, shared: &mut Shared, place: usize) -> bool {
+    fn begin_answer(&mut self, context: &mut DiskContext, place: usize) -> bool {
         let stream: &Stream = &self.serving.streams[place];
         let (group, to, replica, granted): (GroupId, DiskId, ReplicaId, u64) =
             (self.spec.group, stream.to, stream.replica, stream.granted_bytes());
@@ -225,23 +225,23 @@ impl Group {
             return false;
         };
         let request: CatchUpRequest = stream.request.clone();
-        if !self.has_state_for(&request) || shared.is_link_full(to) || !self.may_feed(shared, replica) {
+        if !self.has_state_for(&request) || context.is_link_full(to) || !self.may_feed(context, replica) {
             return false;
         }
         // Whatever the rate, a client's request may have to wait behind one answer.
-        let bytes_max: u64 = if shared.throttle.has_clients(shared.now) {
+        let bytes_max: u64 = if context.throttle.has_clients(context.now) {
             REPLY_BYTES_MIN
         } else {
             granted.clamp(REPLY_BYTES_MIN, ANSWER_BYTES_MAX)
         };
         let plan: AnswerPlan = match self
             .map
-            .look(|map| plan(map, &request, at, bytes_max / BLOCK_BYTES, shared.seeded))
+            .look(|map| plan(map, &request, at, bytes_max / BLOCK_BYTES, context.seeded))
         {
             Ok(plan) => plan,
             Err(missing) => {
                 self.serving.streams[place].is_paging = true;
-                shared.postpone(Postponed::Stream(group, replica), group, missing);
+                context.postpone(Postponed::Stream(group, replica), group, missing);
                 return false;
             }
         };
@@ -258,23 +258,23 @@ impl Group {
             plan,
             missing: places.len(),
         };
-        let reads: u64 = shared.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
-        shared.read_begun(Origin::Peer(to, 0), answer.bytes());
-        self.fed(shared, replica, bytes, reads);
+        let reads: u64 = context.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
+        context.read_begun(Origin::Peer(to, 0), answer.bytes());
+        self.fed(context, replica, bytes, reads);
         // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
         self.convergence.delivered(replica, bytes);
         let stream: &mut Stream = &mut self.serving.streams[place];
         stream.at = request.stream.and(answer.plan.next);
         stream.sent_bytes = stream.sent_bytes.saturating_add(reply_cost(bytes));
         stream.answers.push_back(answer);
-        self.send_answers(shared, place);
+        self.send_answers(context, place);
         true
     }
 
     /// Data for an answer was read.
     pub(crate) fn catch_up_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         serial: u64,
         rows: &JointPlaces,
         result: &Result<Bytes, DiskFault>,
@@ -288,7 +288,7 @@ impl Group {
                 return;
             };
             match data {
-                Some(data) if blocks_match(&data, crcs) => self.complete_row(shared, StateRow { serial, place }, data),
+                Some(data) if blocks_match(&data, crcs) => self.complete_row(context, StateRow { serial, place }, data),
                 data => {
                     let loss: Loss = Loss {
                         group: self.spec.group,
@@ -298,37 +298,42 @@ impl Group {
                         crcs: crcs.clone(),
                         data,
                     };
-                    self.find_lost(shared, &loss, Consumer::CatchUp(StateRow { serial, place }));
+                    self.find_lost(context, &loss, Consumer::CatchUp(StateRow { serial, place }));
                 }
             }
         }
     }
 
     /// The repair of a row has ended. Lost blocks are sent as placeholders. Without a verdict the stream ends, and the peer asks again.
-    pub(in crate::group) fn catch_up_repaired(&mut self, shared: &mut Shared, row: StateRow, outcome: RepairOutcome) {
+    pub(in crate::group) fn catch_up_repaired(
+        &mut self,
+        context: &mut DiskContext,
+        row: StateRow,
+        outcome: RepairOutcome,
+    ) {
         let Some((place, _)) = self.serving.answer(row.serial) else {
             return;
         };
         let to: ReplicaId = self.serving.streams[place].replica;
         match outcome {
-            RepairOutcome::Found(blocks) => self.complete_row(shared, row, blocks.concat().into()),
-            RepairOutcome::Lost { blocks, .. } if self.takes_placeholders(shared, to) => {
-                self.complete_row(shared, row, blocks.concat().into());
+            RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
+            RepairOutcome::Lost { blocks, .. } if self.takes_placeholders(context, to) => {
+                self.complete_row(context, row, blocks.concat().into());
             }
-            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(shared, Some(to)),
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(context, Some(to)),
         }
     }
 
-    fn complete_row(&mut self, shared: &mut Shared, row: StateRow, data: Bytes) {
+    fn complete_row(&mut self, context: &mut DiskContext, row: StateRow, data: Bytes) {
         if let Some((place, answer)) = self.serving.answer(row.serial) {
             answer.plan.rows[row.place].data = Some(data);
             answer.missing -= 1;
-            self.send_answers(shared, place);
+            self.send_answers(context, place);
         }
     }
 
     /// Sends the answers that are complete at the front of a stream.
-    fn send_answers(&mut self, shared: &mut Shared, place: usize) {
+    fn send_answers(&mut self, context: &mut DiskContext, place: usize) {
         while self.serving.streams[place]
             .answers
             .front()
@@ -336,14 +341,14 @@ impl Group {
             && let Some(answer) = self.serving.streams[place].answers.pop_front()
         {
             let stream: &Stream = &self.serving.streams[place];
-            shared.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
+            context.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
             let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
             let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
                 next,
                 portions: portions_of(rows),
             };
-            let urgency: Urgency = self.urgency(shared, stream.replica);
-            shared.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
+            let urgency: Urgency = self.urgency(context, stream.replica);
+            context.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
         }
     }
 }

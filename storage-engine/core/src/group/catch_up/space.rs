@@ -16,13 +16,13 @@ use cairn_format::transfer::Transfer;
 use super::super::Group;
 use super::super::free_space::Shortage;
 use super::REPLY_ROOM_BLOCKS;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// A leader repeats its offer after an election timeout without a request.
-const OFFER_PATIENCE: Duration = Duration::from_secs(5);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {
     fn booking(&self) -> Booking {
@@ -40,15 +40,15 @@ impl Group {
     }
 
     /// Brings the ledger up to date.
-    pub(in crate::group) fn book_transfer(&self, shared: &mut Shared) {
-        shared.ledger.book_transfer(self.spec.group, self.booking());
+    pub(in crate::group) fn book_transfer(&self, context: &mut DiskContext) {
+        context.ledger.book_transfer(self.spec.group, self.booking());
     }
 
     /// The blocks to charge for receiving a state, if the disk has the space.
-    pub(super) fn admit_transfer(&mut self, shared: &mut Shared, offer: &CatchUpOffer) -> Option<u64> {
-        self.book_transfer(shared);
+    pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
+        self.book_transfer(context);
         let charged: u64 = self.map.blocks_in_all() - self.booking().surplus_blocks;
-        let room: u64 = shared.room_to_catch_up(self.spec.group, self.may_overdraw);
+        let room: u64 = context.room_to_catch_up(self.spec.group, self.may_overdraw);
         // Earlier releases add what their mark keeps to each repeated offer.
         let same: Option<&Transfer> = self
             .map
@@ -56,17 +56,17 @@ impl Group {
             .filter(|transfer| transfer.target() == Some(offer.state.last()));
         let blocks: u64 = same.map_or(offer.blocks, |transfer| transfer.held_blocks.min(offer.blocks));
         if blocks > charged + room {
-            self.lacks(shared, Shortage::Capacity, blocks - charged - room);
+            self.lacks(context, Shortage::Capacity, blocks - charged - room);
             // Hours of work are not thrown away for a passing shortage.
-            if self.lacking_blocks() > 0 && !shared.is_freeing() {
-                self.abandon_transfer(shared);
+            if self.lacking_blocks() > 0 && !context.is_freeing() {
+                self.abandon_transfer(context);
             }
             return None;
         }
         let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
-        if shared.room(self.is_external()).free_blocks < needed {
+        if context.room(self.is_external()).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
-            self.is_crowded_out |= shared.is_beyond_capacity(false) && !self.is_staging();
+            self.is_crowded_out |= context.is_beyond_capacity(false) && !self.is_staging();
             return None;
         }
         Some(charged.min(self.map.lasting_blocks()).max(blocks))
@@ -74,33 +74,33 @@ impl Group {
 
     /// Gives surplus back if the disk is beyond its capacity, or with `may_overdraw` beyond its overdraft. Returns whether the transfer
     /// has to pause.
-    pub(crate) fn yield_space(&mut self, shared: &mut Shared, may_overdraw: bool) -> bool {
-        if !shared.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
-            self.is_crowded_out &= self.transfer_target().is_none() || shared.is_beyond_capacity(false);
+    pub(crate) fn yield_space(&mut self, context: &mut DiskContext, may_overdraw: bool) -> bool {
+        if !context.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
+            self.is_crowded_out &= self.transfer_target().is_none() || context.is_beyond_capacity(false);
             return self.is_crowded_out;
         }
         self.drop_mark();
-        self.book_transfer(shared);
+        self.book_transfer(context);
         let heard: Timestamp = self.receiver.as_ref().map_or(self.started, |receiver| receiver.heard);
-        let is_led: bool = shared.now.since(heard) < OFFER_PATIENCE;
+        let is_led: bool = context.now.since(heard) < OFFER_TIMEOUT;
         // Merging frees space, and so does an installation.
         if self.map.is_merging()
-            || shared.is_freeing()
+            || context.is_freeing()
             || (is_led && self.map.transfer().and_then(Transfer::completed).is_some())
         {
             return true;
         }
         self.is_crowded_out = true;
-        if !is_led || self.floor.is_some() || mutated!(shared.seeded, NeverRenewed) {
-            self.abandon_transfer(shared);
+        if !is_led || self.floor.is_some() || mutated!(context.seeded, NeverRenewed) {
+            self.abandon_transfer(context);
         }
         true
     }
 
     /// The offer that has just come, if the transfer has paused for it.
-    pub(super) fn renewal_in_place(&self, shared: &Shared) -> Option<CatchUpOffer> {
+    pub(super) fn renewal_in_place(&self, context: &DiskContext) -> Option<CatchUpOffer> {
         let is_due: bool = self.is_crowded_out
-            && !shared.is_freeing()
+            && !context.is_freeing()
             && self
                 .map
                 .transfer()
@@ -108,7 +108,7 @@ impl Group {
         Some(
             self.receiver
                 .as_ref()
-                .filter(|receiver| is_due && receiver.heard == shared.now)?
+                .filter(|receiver| is_due && receiver.heard == context.now)?
                 .offer
                 .clone(),
         )

@@ -5,7 +5,7 @@ use cairn_format::transfer::Transfer;
 
 use super::super::Group;
 use super::batch::Batches;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::log::Ticket;
 use crate::map::{DiskBlock, LEAF_SLOTS, Mismatch, Missing, StagedRow};
 
@@ -44,12 +44,12 @@ impl Group {
     }
 
     /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
-    pub(in crate::group) fn abandon_transfer(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn abandon_transfer(&mut self, context: &mut DiskContext) {
         self.receiver = None;
         if self.transfer_target().is_some() && self.restoring.is_none() {
             tracing::info!(group = %self.spec.group, "rolling a state transfer back");
             self.map.begin_rollback();
-            self.book_transfer(shared);
+            self.book_transfer(context);
         }
     }
 
@@ -62,28 +62,28 @@ impl Group {
     }
 
     /// Stages or rolls back about so many slots. Returns `false` if it waits for leaves and has not advanced.
-    pub(in crate::group) fn transfer_step(&mut self, shared: &mut Shared, slots_max: u64) -> bool {
+    pub(in crate::group) fn transfer_step(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
         let before: Option<Transfer> = self.map.transfer().copied();
         let missing: Missing = if self.is_rolling_back() {
             self.map.roll_back(slots_max)
         } else {
-            self.stage_batches(shared, slots_max)
+            self.stage_batches(context, slots_max)
         };
         let has_advanced: bool = missing.is_empty() || self.map.transfer() != before.as_ref();
-        shared.load(self.spec.group, &self.map, missing);
-        self.account(shared);
+        context.load(self.spec.group, &self.map, missing);
+        self.account(context);
         // A complete state is installed once a checkpoint has it. After a rollback, one makes the disk readable by earlier releases.
-        shared.wants_checkpoint |= self
+        context.wants_checkpoint |= self
             .map
             .transfer()
             .is_none_or(|transfer| transfer.completed().is_some());
-        shared.pager.wait(self.spec.group);
-        self.ask_next(shared);
+        context.pager.wait(self.spec.group);
+        self.ask_next(context);
         has_advanced
     }
 
     /// Returns the leaves that it needs in order to go on.
-    fn stage_batches(&mut self, shared: &mut Shared, slots_max: u64) -> Missing {
+    fn stage_batches(&mut self, context: &mut DiskContext, slots_max: u64) -> Missing {
         let mut cost: u64 = 0;
         while cost < slots_max
             && let Some(from) = self.map.transfer().map(|transfer| transfer.staged.end)
@@ -114,12 +114,12 @@ impl Group {
             }
             let rows: &[StagedRow] = batch.rows.get(&number).map_or(&[], Vec::as_slice);
             match self.map.stage_leaf(number, batch.end, rows, batch.kept(number), |run| {
-                shared.segments.born(run);
+                context.segments.born(run);
             }) {
                 Ok(slots) => cost += slots,
                 Err(Mismatch) if batch.is_in_full => {
                     tracing::error!(group = %self.spec.group, leaf = number, "the leader's state does not descend from this replica's");
-                    self.abandon_transfer(shared);
+                    self.abandon_transfer(context);
                 }
                 Err(Mismatch) => {
                     (receiver.batches, receiver.asked, receiver.in_full) = (Batches::default(), None, true);

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use cairn_api::ids::GroupId;
 use cairn_format::counts::{Counts, SlotCount};
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::Group;
 
 /// A volume's slot counts can grow with the square of its snapshots. More than this would make the turn of T too long.
 const SLOT_COUNTS_MAX: usize = 1 << 16;
 
-pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {
+pub(super) fn at_present(context: &DiskContext, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {
     let all = groups
         .iter()
         .flat_map(|(number, group)| group.map().slot_counts(*number));
@@ -22,10 +22,10 @@ pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>, wit
     if slots.len() == SLOT_COUNTS_MAX {
         return None;
     }
-    let mut live_blocks: Vec<u32> = shared.segments.live_by_segment();
-    let mut in_maps: u64 = shared.live_blocks();
+    let mut live_blocks: Vec<u32> = context.segments.live_by_segment();
+    let mut in_maps: u64 = context.live_blocks();
     for run in groups.values().flat_map(Group::counted_payloads) {
-        let live: &mut u32 = &mut live_blocks[shared.segments.segment_of(run.block) as usize];
+        let live: &mut u32 = &mut live_blocks[context.segments.segment_of(run.block) as usize];
         *live = live.checked_sub(run.count.try_into().ok()?)?;
         in_maps -= run.count;
     }
@@ -33,6 +33,6 @@ pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>, wit
     (slots.iter().map(|count| count.slots).sum::<u64>() == in_maps).then(|| Counts {
         live_blocks,
         slots,
-        uses: if with_uses { shared.segments.uses() } else { Vec::new() },
+        uses: if with_uses { context.segments.uses() } else { Vec::new() },
     })
 }

@@ -21,7 +21,7 @@ use cairn_api::ids::GroupId;
 use cairn_format::directory::{Directory, DirectoryChunk, SweepPosition};
 use cairn_format::page::LeafKey;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::map::IndexSize;
 
 /// An index segment of whose bytes less than one in so many is used is emptied.
@@ -80,16 +80,16 @@ impl Sweep {
     }
 
     /// Decides at T. `may_list_removals` is asked whether there is space for so many more entries than leaves.
-    pub(super) fn plan(&self, shared: &Shared, may_list_removals: impl FnOnce(usize) -> bool) -> Listing {
-        let (index, changed): (IndexSize, usize) = (shared.pager.index(), shared.pager.changed_leaves());
-        if !shared.pager.is_large() && index.patch_slots == 0 && shared.segments.count() <= HEADERS_MAX {
+    pub(super) fn plan(&self, context: &DiskContext, may_list_removals: impl FnOnce(usize) -> bool) -> Listing {
+        let (index, changed): (IndexSize, usize) = (context.pager.index(), context.pager.changed_leaves());
+        if !context.pager.is_large() && index.patch_slots == 0 && context.segments.count() <= HEADERS_MAX {
             return Listing::InTable;
         }
-        let leaves: usize = (changed * SLICE_PER_CHANGE).min(shared.pager.step_leaves() * SLICE_STEPS_MAX)
+        let leaves: usize = (changed * SLICE_PER_CHANGE).min(context.pager.step_leaves() * SLICE_STEPS_MAX)
             + index.leaves / ROUND_CHECKPOINTS_MAX
             + 1;
-        let segments_max: u64 = 1 + index.bytes() * SPARSE_PART / shared.config.geometry.segment_size;
-        match self.directory.as_ref().filter(|_| !shared.checkpointed.is_damaged) {
+        let segments_max: u64 = 1 + index.bytes() * SPARSE_PART / context.config.geometry.segment_size;
+        match self.directory.as_ref().filter(|_| !context.checkpointed.is_damaged) {
             Some(directory)
                 if leaves < index.leaves
                     && self.segments.len() as u64 <= segments_max

@@ -26,11 +26,11 @@ use cairn_format::listing::{Encoder, StoredLeaf};
 use cairn_format::page::LeafKey;
 use cairn_format::table::Table;
 
-use super::funds::{BODY_BYTES_MAX, Funds};
+use super::reservation::{BODY_BYTES_MAX, CheckpointReservation};
 use super::sweep::{Listing, Sweep};
 use super::walk::{Cursor, FrozenMaps};
 use crate::capacity::LOG_SEGMENTS_MIN;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::head::{AppendPlace, ChunkPlace, Head};
 use crate::event::{Effect, IoId};
 use crate::group::Group;
@@ -45,19 +45,19 @@ type Groups = BTreeMap<GroupId, Group>;
 /// Where checkpoints are written.
 pub(super) struct Index {
     pub(super) head: Head,
-    pub(super) funds: Funds,
+    pub(super) reservation: CheckpointReservation,
     pub(super) sweep: Sweep,
     /// The last chunk found no free segment.
     pub(super) is_starved: bool,
 }
 
 impl Index {
-    fn place(&mut self, shared: &mut Shared, body_bytes: usize) -> Option<AppendPlace> {
+    fn place(&mut self, context: &mut DiskContext, body_bytes: usize) -> Option<AppendPlace> {
         let place: Option<AppendPlace> = self.head.place(
             chunk_blocks(body_bytes),
             LOG_SEGMENTS_MIN,
-            &mut shared.log,
-            &mut shared.segments,
+            &mut context.log,
+            &mut context.segments,
         );
         self.is_starved = place.is_none();
         place
@@ -122,10 +122,10 @@ pub(super) struct Writer {
 
 impl Writer {
     /// At T, when all maps are frozen.
-    pub(super) fn new(shared: &Shared, plan: Plan, table: Table, unused: BTreeSet<u32>) -> Self {
-        let mut is_free: Vec<bool> = vec![false; shared.segments.count() as usize];
+    pub(super) fn new(context: &DiskContext, plan: Plan, table: Table, unused: BTreeSet<u32>) -> Self {
+        let mut is_free: Vec<bool> = vec![false; context.segments.count() as usize];
         // A dead segment only waits for its last readers.
-        for segment in shared.log.free_segments().chain(shared.segments.dead()) {
+        for segment in context.log.free_segments().chain(context.segments.dead()) {
             is_free[segment as usize] = true;
         }
         let mut writer: Self = Self {
@@ -138,13 +138,13 @@ impl Writer {
             unused,
             pages: 0,
             bytes: 0,
-            next: shared.now,
+            next: context.now,
             is_free,
-            dead: shared.segments.dead().collect(),
+            dead: context.segments.dead().collect(),
             until: None,
             sparse: BTreeSet::new(),
             entries: Encoder::new(BODY_BYTES_MAX),
-            unlisted: shared.pager.index().leaves,
+            unlisted: context.pager.index().leaves,
             unwritten: BytesMut::new(),
             chunks: Vec::new(),
             stage: Stage::Survey,
@@ -167,16 +167,16 @@ impl Writer {
     }
 
     /// Goes on until it has to wait.
-    pub(super) fn step(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) {
-        while self.io.is_none() && shared.now >= self.next {
+    pub(super) fn step(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) {
+        while self.io.is_none() && context.now >= self.next {
             let (is_done, next): (bool, Stage) = match self.stage {
-                Stage::Survey => (self.survey(shared, groups, index), Stage::Select),
-                Stage::Select => (self.sparse.is_empty() || self.select(shared, groups), Stage::Pages),
-                Stage::Pages => (self.write_pages(shared, groups, index), Stage::Restated),
-                Stage::Restated => (self.list_restated(shared, groups, index), Stage::Slice),
-                Stage::Slice => (self.list_slice(shared, groups, index), Stage::Table),
-                Stage::Table => (self.write_table(shared, groups, index), Stage::Anchor),
-                Stage::Anchor | Stage::Mirror => return self.write_anchor(shared),
+                Stage::Survey => (self.survey(context, groups, index), Stage::Select),
+                Stage::Select => (self.sparse.is_empty() || self.select(context, groups), Stage::Pages),
+                Stage::Pages => (self.write_pages(context, groups, index), Stage::Restated),
+                Stage::Restated => (self.list_restated(context, groups, index), Stage::Slice),
+                Stage::Slice => (self.list_slice(context, groups, index), Stage::Table),
+                Stage::Table => (self.write_table(context, groups, index), Stage::Anchor),
+                Stage::Anchor | Stage::Mirror => return self.write_anchor(context),
             };
             if !is_done {
                 return;
@@ -190,17 +190,17 @@ impl Writer {
     }
 
     /// Its write is durable. Returns whether that was the last.
-    pub(super) fn written(&mut self, shared: &mut Shared, groups: &mut Groups) -> bool {
+    pub(super) fn written(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
         self.io = None;
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         for (key, stored) in self.in_flight.drain(..) {
             let is_present: bool = !maps.retired.has(key.group);
             let map: &mut BlockMap = maps.get(key.group);
             if map.set_page(LeafId::of_page(key), stored) && is_present {
-                shared.pager.queue(key);
+                context.pager.queue(key);
             }
             if is_present {
-                shared.pager.weigh(map);
+                context.pager.weigh(map);
             }
         }
         if self.stage == Stage::Anchor && self.plan.mirrors {
@@ -210,8 +210,8 @@ impl Writer {
         matches!(self.stage, Stage::Anchor | Stage::Mirror)
     }
 
-    fn pause(&mut self, shared: &Shared) -> bool {
-        self.next = shared.now.after(STEP_PAUSE);
+    fn pause(&mut self, context: &DiskContext) -> bool {
+        self.next = context.now.after(STEP_PAUSE);
         false
     }
 
@@ -225,14 +225,14 @@ impl Writer {
 
     fn write_chunk(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         index: &mut Index,
         place: AppendPlace,
         kind: ChunkKind,
         body: &[u8],
     ) {
         let info: ChunkInfo = ChunkInfo {
-            disk: shared.config.disk,
+            disk: context.config.disk,
             block: place.block,
             epoch: place.epoch,
             kind,
@@ -241,14 +241,14 @@ impl Writer {
             previous_blocks: self.last().blocks,
         };
         let chunk: Bytes = chunk::encode(&info, body);
-        index.funds.spend(body.len());
+        index.reservation.spend(body.len());
         self.bytes += chunk.len() as u64;
         let offset: u64 = (place.block - u64::from(place.header.is_some())) * BLOCK_BYTES;
-        self.write(shared, offset, place.header.into_iter().chain([chunk]).collect());
+        self.write(context, offset, place.header.into_iter().chain([chunk]).collect());
     }
 
-    fn write_anchor(&mut self, shared: &mut Shared) {
-        if !shared.log.is_durable(self.table.durable_upto()) {
+    fn write_anchor(&mut self, context: &mut DiskContext) {
+        if !context.log.is_durable(self.table.durable_upto()) {
             return;
         }
         let table: TablePlace = TablePlace {
@@ -257,7 +257,7 @@ impl Writer {
             chunks: u32::try_from(self.chunks.len()).unwrap_or(u32::MAX),
         };
         let anchor: Anchor = Anchor {
-            disk: shared.config.disk,
+            disk: context.config.disk,
             generation: self.plan.generation,
             checkpoint: Some(CheckpointPlace {
                 begins: self.plan.begins,
@@ -266,12 +266,12 @@ impl Writer {
         };
         let is_other = |offset: &u64| self.stage == Stage::Mirror && *offset != anchor.offset();
         let offset: u64 = ANCHOR_OFFSETS.into_iter().find(is_other).unwrap_or(anchor.offset());
-        self.write(shared, offset, vec![anchor.encode()]);
+        self.write(context, offset, vec![anchor.encode()]);
     }
 
-    fn write(&mut self, shared: &mut Shared, offset: u64, buffers: Vec<Bytes>) {
-        let io: IoId = shared.io.next();
-        shared.effects.push(Effect::Write { io, offset, buffers });
+    fn write(&mut self, context: &mut DiskContext, offset: u64, buffers: Vec<Bytes>) {
+        let io: IoId = context.io.next();
+        context.effects.push(Effect::Write { io, offset, buffers });
         self.io = Some(io);
     }
 }

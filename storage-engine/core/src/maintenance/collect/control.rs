@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 /// Of one retry. So one of them nearly always succeeds, also if half of the disk is unreadable.
@@ -29,11 +29,11 @@ pub(super) struct Control {
 }
 
 impl Control {
-    pub(super) fn new(shared: &mut Shared, mut segment: u32) -> Self {
+    pub(super) fn new(context: &mut DiskContext, mut segment: u32) -> Self {
         let blocks: [u64; READS_MAX] = std::array::from_fn(|_| {
-            let blocks: Range<u64> = shared.segments.blocks_of(segment);
-            segment = u32::try_from(shared.random_below(shared.segments.count().into())).unwrap_or(segment);
-            blocks.start + shared.random_below(blocks.end - blocks.start)
+            let blocks: Range<u64> = context.segments.blocks_of(segment);
+            segment = u32::try_from(context.random_below(context.segments.count().into())).unwrap_or(segment);
+            blocks.start + context.random_below(blocks.end - blocks.start)
         });
         Self {
             blocks,

@@ -3,7 +3,7 @@
 
 use cairn_api::units::BLOCK_BYTES;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 
 /// The longest read of collection: clients' requests wait for no more than that.
 const READ_BLOCKS: u64 = (256 << 10) / BLOCK_BYTES;
@@ -24,11 +24,11 @@ pub(super) struct Headroom {
 }
 
 impl Headroom {
-    pub(super) fn of(shared: &Shared) -> Self {
-        let (needed, low): (usize, usize) = (shared.ledger.needed(), shared.ledger.low());
+    pub(super) fn of(context: &DiskContext) -> Self {
+        let (needed, low): (usize, usize) = (context.ledger.needed(), context.ledger.low());
         Self {
             span: low.saturating_sub(needed).max(1),
-            free: shared.log.free_segments_count().saturating_sub(needed),
+            free: context.log.free_segments_count().saturating_sub(needed),
         }
     }
 

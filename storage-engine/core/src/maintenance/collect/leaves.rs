@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::ids::GroupId;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::{Group, Named};
 use crate::map::{Missing, Touching};
 
@@ -18,16 +18,16 @@ fn evicted_for(group: &Group, named: &Named) -> Missing {
 
 /// Whether the blocks after this one need no look in this turn: its leaves are being read, and theirs will stay in memory meanwhile. To go
 /// through all in each turn would cost their number squared.
-pub(super) fn is_awaited(shared: &Shared, groups: &Groups, first: &Named) -> bool {
+pub(super) fn is_awaited(context: &DiskContext, groups: &Groups, first: &Named) -> bool {
     groups.get(&first.group).is_some_and(|group| {
         let missing: Missing = evicted_for(group, first);
-        !missing.is_empty() && shared.pager.is_amply_reading(first.group, &missing)
+        !missing.is_empty() && context.pager.is_amply_reading(first.group, &missing)
     })
 }
 
 /// Asks for the evicted leaves of a block's address.
-pub(super) fn load_for(shared: &mut Shared, groups: &Groups, named: &Named) {
+pub(super) fn load_for(context: &mut DiskContext, groups: &Groups, named: &Named) {
     if let Some(group) = groups.get(&named.group) {
-        shared.load(named.group, group.map(), evicted_for(group, named));
+        context.load(named.group, group.map(), evicted_for(group, named));
     }
 }

@@ -73,7 +73,7 @@ use cairn_format::segment::HeadKind;
 
 use crate::disk::space::head::Head;
 use crate::disk::space::live::LiveBlocks;
-use crate::disk::{CollectionRead, ReadPurpose, Shared};
+use crate::disk::{CollectionRead, DiskContext, ReadPurpose};
 use crate::event::{CollectionReport, DiskFault, Effect, IoId, Report};
 use crate::group::{Moving, REPLY_ROOM_BLOCKS};
 use crate::log::Record;
@@ -149,8 +149,8 @@ impl Collector {
     }
 
     /// A group is dropped from the disk: nothing of it is alive any more.
-    pub(crate) fn forget(&mut self, shared: &mut Shared, group: GroupId) {
-        shared.segments.live.iter_mut().for_each(|live| live.forget(group));
+    pub(crate) fn forget(&mut self, context: &mut DiskContext, group: GroupId) {
+        context.segments.live.iter_mut().for_each(|live| live.forget(group));
         if let Some(victim) = &mut self.victim {
             victim.forget(group);
         }
@@ -168,79 +168,79 @@ impl Collector {
     }
 
     /// Begins what is due: goes on until something is under way, since nothing else might wake the core up.
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut Groups) {
-        self.place(shared, groups);
-        while matches!(self.step, CollectionStep::Ready) && shared.now >= self.next && self.step_on(shared, groups) {}
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &mut Groups) {
+        self.place(context, groups);
+        while matches!(self.step, CollectionStep::Ready) && context.now >= self.next && self.step_on(context, groups) {}
     }
 
     /// Does one thing; says whether there may be more to do at once.
-    fn step_on(&mut self, shared: &mut Shared, groups: &mut Groups) -> bool {
-        if !shared.log.is_open() {
+    fn step_on(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
+        if !context.log.is_open() {
             return false;
         }
         if self.victim.is_none() {
-            self.choose(shared, groups);
+            self.choose(context, groups);
         }
         if self.victim.is_none() {
-            self.abandon_starved_transfers(shared, groups);
+            self.abandon_starved_transfers(context, groups);
             return false;
         }
-        let batch_max = self.batch_max(shared);
+        let batch_max = self.batch_max(context);
         let Some(victim) = &mut self.victim else { return false };
         if victim.batch.is_empty() {
             victim.batch_max = batch_max;
         }
-        if !victim.sift(shared, groups) {
+        if !victim.sift(context, groups) {
             return false;
         }
-        victim.take_wanted(shared, groups);
+        victim.take_wanted(context, groups);
         if victim.has_unsifted() {
             return true;
         }
         if victim.is_batch_full() || (victim.is_over() && !victim.batch.is_empty()) {
             // Moves can dirty leaves faster than a checkpoint writes them, which would exceed the memory limit and starve clients.
-            if shared.pager.holds_back() {
+            if context.pager.holds_back() {
                 return false;
             }
-            self.write(shared, groups);
+            self.write(context, groups);
         } else if victim.is_over() {
-            self.end(shared);
+            self.end(context);
         } else {
-            let runs = victim.next_reads(shared);
+            let runs = victim.next_reads(context);
             if runs.is_empty() {
-                let has_searched: bool = victim.search_maps(shared, groups);
+                let has_searched: bool = victim.search_maps(context, groups);
                 if has_searched && victim.is_within_a_map() {
-                    self.next = shared.now.after(LOOK_AGAIN);
+                    self.next = context.now.after(LOOK_AGAIN);
                 }
                 return has_searched;
             }
-            self.read_all(shared, &runs);
+            self.read_all(context, &runs);
         }
         true
     }
 
     /// Collection cannot go on. If segments have run out and no checkpoint would free any, only the surplus of transfers is left.
-    fn abandon_starved_transfers(&self, shared: &mut Shared, groups: &mut Groups) {
-        if !shared.ledger.has_surplus() {
+    fn abandon_starved_transfers(&self, context: &mut DiskContext, groups: &mut Groups) {
+        if !context.ledger.has_surplus() {
             return;
         }
-        let is_starved: bool = shared.log.free_segments_count() <= shared.ledger.reserve() + 1
-            || shared.log.free_blocks() < REPLY_ROOM_BLOCKS
-            || shared.is_first_waiter_blocked();
+        let is_starved: bool = context.log.free_segments_count() <= context.ledger.reserve() + 1
+            || context.log.free_blocks() < REPLY_ROOM_BLOCKS
+            || context.is_first_waiter_blocked();
         let is_head_empty: bool = self
             .head
             .segment()
-            .is_some_and(|head| shared.segments.live_in(head) == 0);
+            .is_some_and(|head| context.segments.live_in(head) == 0);
         if is_starved
-            && shared.segments.without_life_count() + shared.segments.dead_count() == usize::from(is_head_empty)
+            && context.segments.without_life_count() + context.segments.dead_count() == usize::from(is_head_empty)
         {
             groups
                 .values_mut()
-                .for_each(|group| _ = group.yield_space(shared, false));
+                .for_each(|group| _ = group.yield_space(context, false));
         }
     }
 
-    fn read_all(&mut self, shared: &mut Shared, runs: &[DiskRun]) {
+    fn read_all(&mut self, context: &mut DiskContext, runs: &[DiskRun]) {
         self.serial += 1;
         for run in runs {
             let purpose = ReadPurpose::Collect(CollectionRead {
@@ -249,59 +249,59 @@ impl Collector {
             });
             #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB")]
             let length = (run.count * BLOCK_BYTES) as u32;
-            shared.read(run.block * BLOCK_BYTES, length, purpose);
+            context.read(run.block * BLOCK_BYTES, length, purpose);
         }
         self.step = CollectionStep::Reading {
-            since: shared.now,
+            since: context.now,
             left: runs.len(),
         };
     }
 
     /// So many blocks go on together.
-    fn batch_max(&self, shared: &Shared) -> u64 {
-        let left = self.head.left(&shared.segments).saturating_sub(NAMES_BLOCKS_MAX);
+    fn batch_max(&self, context: &DiskContext) -> u64 {
+        let left = self.head.left(&context.segments).saturating_sub(NAMES_BLOCKS_MAX);
         let all = MOVED_BLOCKS_MAX as u64;
         if left < BATCH_BLOCKS_MIN { all } else { left.min(all) }
     }
 
     /// Chooses a victim: a segment that is worth it if free ones are few, else what is to be put in order.
-    fn choose(&mut self, shared: &mut Shared, groups: &Groups) {
-        let low: usize = shared.ledger.low();
-        let dying = shared.segments.without_life_count() + shared.segments.dead_count();
-        let now = shared.now;
-        if shared.log.free_segments_count() + dying >= low {
-            let blocks_max = self.batch_max(shared);
-            self.victim = order::next(shared, groups, blocks_max).map(Victim::in_pieces);
+    fn choose(&mut self, context: &mut DiskContext, groups: &Groups) {
+        let low: usize = context.ledger.low();
+        let dying = context.segments.without_life_count() + context.segments.dead_count();
+        let now = context.now;
+        if context.log.free_segments_count() + dying >= low {
+            let blocks_max = self.batch_max(context);
+            self.victim = order::next(context, groups, blocks_max).map(Victim::in_pieces);
             return;
         }
         if now < self.look_again {
             return;
         }
-        update_bitmap(shared);
-        let segments = &shared.segments;
-        let blocks: u64 = shared.config.geometry.segment_blocks();
-        let gain_part: u64 = if shared.is_first_waiter_blocked() {
+        update_bitmap(context);
+        let segments = &context.segments;
+        let blocks: u64 = context.config.geometry.segment_blocks();
+        let gain_part: u64 = if context.is_first_waiter_blocked() {
             GAIN_PART_BLOCKED
         } else {
             GAIN_PART
         };
         let best = |live_max: u64, is_excluded: &dyn Fn(u32) -> bool| {
             let live_max: u64 = live_max.min(blocks - blocks / gain_part);
-            segments.best_victim(live_max, shared.log.next_sequence(), |segment| {
-                self.head.segment() == Some(segment) || is_excluded(segment) || shared.is_poor_victim(segment)
+            segments.best_victim(live_max, context.log.next_sequence(), |segment| {
+                self.head.segment() == Some(segment) || is_excluded(segment) || context.is_poor_victim(segment)
             })
         };
-        let available: usize = shared.log.free_segments_count() + dying;
+        let available: usize = context.log.free_segments_count() + dying;
         let is_short: bool = self.unfinished.has_damaged()
-            && (available < shared.ledger.reserve()
-                || (shared.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
-        let choice: Choice = self.unfinished.choose(shared, is_short);
+            && (available < context.ledger.reserve()
+                || (context.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
+        let choice: Choice = self.unfinished.choose(context, is_short);
         let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
         let next: Option<u32> = match choice {
             Choice::Any => best(blocks, &is_left_alone),
             Choice::Retry(retry) => Some(retry),
             Choice::Fitting(retry) => {
-                let spare: u64 = available.saturating_sub(shared.ledger.collection_floor()) as u64;
+                let spare: u64 = available.saturating_sub(context.ledger.collection_floor()) as u64;
                 let room: u64 = self.head.left(segments) + spare * blocks;
                 best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone).or(retry)
             }
@@ -310,23 +310,23 @@ impl Collector {
         self.victim = next.map(|segment| {
             let victim: Victim = Victim::segment(
                 segment,
-                shared.segments.role(segment),
-                shared.segments.blocks_of(segment),
+                context.segments.role(segment),
+                context.segments.blocks_of(segment),
             );
             match self.unfinished.begin_retry(segment, now, is_short) {
-                Some(patience) => victim.retried(patience, Control::new(shared, segment)),
+                Some(patience) => victim.retried(patience, Control::new(context, segment)),
                 None => victim,
             }
         });
         if self.victim.is_none() {
-            self.look_again = now.after(LOOK_AGAIN * shared.segments.count().div_ceil(LOOK_SEGMENTS));
+            self.look_again = now.after(LOOK_AGAIN * context.segments.count().div_ceil(LOOK_SEGMENTS));
         }
     }
 
     /// A stretch of the victim, or some blocks of it, has come from the disk.
     pub(crate) fn read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &mut Groups,
         read: CollectionRead,
         result: Result<Bytes, DiskFault>,
@@ -342,19 +342,19 @@ impl Collector {
         *left -= 1;
         if *left == 0 {
             self.step = CollectionStep::Ready;
-            self.pause(shared, since);
+            self.pause(context, since);
         }
         if let Some(victim) = &mut self.victim {
-            victim.was_read(shared, groups, block, result);
+            victim.was_read(context, groups, block, result);
         }
     }
 
     /// Writes what is gathered to the cold head.
-    fn write(&mut self, shared: &mut Shared, groups: &mut Groups) {
+    fn write(&mut self, context: &mut DiskContext, groups: &mut Groups) {
         let Some(victim) = &mut self.victim else { return };
         victim.batch.sort_by_key(|(moving, _)| (moving.group, moving.lba));
         let names = names_of(victim.batch.iter().map(|(moving, _)| moving));
-        let stamped = victim.batch.iter().filter(|_| shared.pager.is_large());
+        let stamped = victim.batch.iter().filter(|_| context.pager.is_large());
         let stamps: Vec<Stamp> = stamped.flat_map(|(moving, _)| moving.stamps()).collect();
         let body = moved::encode_stamped(&names, &stamps);
         let header_blocks = chunk_blocks(body.len());
@@ -362,18 +362,18 @@ impl Collector {
         let blocks = header_blocks + victim.batch_blocks() as u32;
         let Some(place) = self.head.place(
             blocks,
-            shared.ledger.collection_floor(),
-            &mut shared.log,
-            &mut shared.segments,
+            context.ledger.collection_floor(),
+            &mut context.log,
+            &mut context.segments,
         ) else {
             // Nothing is free but what the log and a checkpoint need, which may free what is dead.
-            shared.wants_checkpoint = true;
-            self.next = shared.now.after(shared.config.timing.tick);
-            return self.abandon_starved_transfers(shared, groups);
+            context.wants_checkpoint = true;
+            self.next = context.now.after(context.config.timing.tick);
+            return self.abandon_starved_transfers(context, groups);
         };
-        shared.cold_segment = self.head.segment();
+        context.cold_segment = self.head.segment();
         let info = ChunkInfo {
-            disk: shared.config.disk,
+            disk: context.config.disk,
             block: place.block,
             epoch: place.epoch,
             kind: ChunkKind::Moved,
@@ -396,17 +396,17 @@ impl Collector {
             moving.push_back((block, new));
             buffers.push(data);
         }
-        let io = shared.io.next();
-        shared.effects.push(Effect::Write { io, offset, buffers });
+        let io = context.io.next();
+        context.effects.push(Effect::Write { io, offset, buffers });
         self.step = CollectionStep::Writing {
             io,
-            since: shared.now,
+            since: context.now,
             blocks: moving,
         };
     }
 
     /// A write has ended well. Says whether it was collection's.
-    pub(crate) fn written(&mut self, shared: &mut Shared, groups: &mut Groups, io: IoId) -> bool {
+    pub(crate) fn written(&mut self, context: &mut DiskContext, groups: &mut Groups, io: IoId) -> bool {
         if !matches!(self.step, CollectionStep::Writing { io: ours, .. } if ours == io) {
             return false;
         }
@@ -414,20 +414,20 @@ impl Collector {
         else {
             return false;
         };
-        self.pause(shared, since);
+        self.pause(context, since);
         self.step = CollectionStep::Placing(blocks);
-        self.place(shared, groups);
+        self.place(context, groups);
         true
     }
 
     /// Changes the maps for blocks whose copies are durable, as far as their leaves are here.
-    fn place(&mut self, shared: &mut Shared, groups: &mut Groups) {
+    fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) {
         let CollectionStep::Placing(blocks) = &mut self.step else {
             return;
         };
         if blocks
             .front()
-            .is_some_and(|(first, _)| is_awaited(shared, groups, &first.named()))
+            .is_some_and(|(first, _)| is_awaited(context, groups, &first.named()))
         {
             return;
         }
@@ -437,25 +437,25 @@ impl Collector {
             let (new, count) = (*new, moving.blocks());
             let is_moved = match groups.get_mut(&moving.group) {
                 // It was repaired while its placeholder was written, or may be soon.
-                Some(_) if moving.is_lost && !shared.stays_lost(moving.from) => Ok(false),
-                Some(group) => group.relocate(&moving.named(), new, shared.segments.live.as_ref()),
+                Some(_) if moving.is_lost && !context.stays_lost(moving.from) => Ok(false),
+                Some(group) => group.relocate(&moving.named(), new, context.segments.live.as_ref()),
                 None => Ok(false),
             };
             match is_moved {
                 Ok(false) => {}
                 Ok(true) => {
-                    shared.segments.gone(DiskRun::new(moving.from, count));
-                    shared.segments.born(DiskRun::new(new, count));
+                    context.segments.gone(DiskRun::new(moving.from, count));
+                    context.segments.born(DiskRun::new(new, count));
                     moved += count;
                     if moving.is_lost {
-                        shared
+                        context
                             .repairs
                             .lost
                             .insert(moving.group, moving.lba, moving.birth, LogIndex(0));
                     }
                     note_moved(runs.entry(moving.group).or_default(), moving, new);
                 }
-                Err(_) => load_for(shared, groups, &moving.named()),
+                Err(_) => load_for(context, groups, &moving.named()),
             }
             is_moved.is_err()
         });
@@ -464,9 +464,9 @@ impl Collector {
         }
         for (group, runs) in runs {
             if let Some(state) = groups.get_mut(&group) {
-                shared.pager.weigh(state.map_mut());
+                context.pager.weigh(state.map_mut());
             }
-            shared.log.push(Record::Moved { group, runs });
+            context.log.push(Record::Moved { group, runs });
         }
         if moved > 0 {
             let is_ordering = self.is_ordering();
@@ -475,7 +475,7 @@ impl Collector {
                 blocks: moved,
                 blocks_ordered: if is_ordering { moved } else { 0 },
             };
-            shared.report(Report::Collected(report));
+            context.report(Report::Collected(report));
         }
     }
 
@@ -485,7 +485,7 @@ impl Collector {
     }
 
     /// Nothing of the victim is left to be looked at.
-    fn end(&mut self, shared: &mut Shared) {
+    fn end(&mut self, context: &mut DiskContext) {
         let Some(Victim {
             segment: Some(segment),
             is_damaged,
@@ -496,39 +496,41 @@ impl Collector {
         else {
             return;
         };
-        if shared.segments.live_in(segment) > 0 {
+        if context.segments.live_in(segment) > 0 {
             let obstacle: Obstacle = match is_damaged {
                 true => Obstacle::Damage,
-                false if shared.discarded.has_leaked && shared.discarded.is_empty() => Obstacle::Leak,
+                false if context.discarded.has_leaked && context.discarded.is_empty() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
             let readable: Option<Readable> = control.as_ref().and_then(Control::result).filter(|_| has_failed);
-            return self.unfinished.note(shared, segment, obstacle, readable);
+            return self.unfinished.note(context, segment, obstacle, readable);
         }
-        shared.report(Report::Collected(CollectionReport {
+        context.report(Report::Collected(CollectionReport {
             segments: 1,
             ..CollectionReport::default()
         }));
     }
 
     /// The next operation waits, the longer the more is free, or soon will be, and the slower the disk was.
-    fn pause(&mut self, shared: &Shared, since: Timestamp) {
-        let dying = shared.segments.without_life_count() + shared.segments.dead_count();
-        let took = shared.now.since(since);
-        let pause = Headroom::of(shared).pause(dying);
+    fn pause(&mut self, context: &DiskContext, since: Timestamp) {
+        let dying = context.segments.without_life_count() + context.segments.dead_count();
+        let took = context.now.since(since);
+        let pause = Headroom::of(context).pause(dying);
         let pause_max = if self.is_ordering() { ORDER_PAUSE_MAX } else { pause };
-        self.next = shared.now.after(took.mul_f64(pause.min(pause_max)).min(PAUSE_TIME_MAX));
+        self.next = context
+            .now
+            .after(took.mul_f64(pause.min(pause_max)).min(PAUSE_TIME_MAX));
     }
 }
 
 /// Creates or drops the bitmap of live blocks. None is created while a discarded map is counted: one that recovery has replaced may share
 /// blocks with its successor.
-fn update_bitmap(shared: &mut Shared) {
-    let disk_blocks: u64 = shared.config.geometry.end() / BLOCK_BYTES;
-    if !shared.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
-        shared.segments.live = None;
-    } else if shared.discarded.is_settled() {
-        shared
+fn update_bitmap(context: &mut DiskContext) {
+    let disk_blocks: u64 = context.config.geometry.end() / BLOCK_BYTES;
+    if !context.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
+        context.segments.live = None;
+    } else if context.discarded.is_settled() {
+        context
             .segments
             .live
             .get_or_insert_with(|| LiveBlocks::new(disk_blocks))

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::leaves::Groups;
-use crate::disk::Shared;
-use crate::disk::disorder::{VolumePart, is_in_pieces};
+use crate::disk::DiskContext;
+use crate::disk::defrag::{VolumePart, is_in_pieces};
 use crate::disk::space::segments::Role;
 use crate::group::Moving;
 
@@ -13,13 +13,13 @@ const FIXED_PART: usize = 8;
 
 /// Looks at the next blocks on the list, at most so many, and gives them in the order of the disk if they are worth it. One look a turn: a
 /// long list of parts that are not worth it must not keep the disk's clients waiting.
-pub(super) fn next(shared: &mut Shared, groups: &Groups, blocks_max: u64) -> Option<Vec<Moving>> {
-    let VolumePart { group, blocks } = shared.disorder.parts.front().cloned()?;
+pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) -> Option<Vec<Moving>> {
+    let VolumePart { group, blocks } = context.defrag.parts.front().cloned()?;
     let data = match groups.get(&group) {
         Some(state) => match state.data_in(blocks.clone()) {
             Ok(data) => data,
             Err(missing) => {
-                shared.load(group, state.map(), missing);
+                context.load(group, state.map(), missing);
                 return None;
             }
         },
@@ -29,17 +29,17 @@ pub(super) fn next(shared: &mut Shared, groups: &Groups, blocks_max: u64) -> Opt
         .into_iter()
         .take(usize::try_from(blocks_max).unwrap_or(0))
         .collect();
-    go_on_behind(shared, &blocks, stretch.last().map(|last| last.lba));
+    go_on_behind(context, &blocks, stretch.last().map(|last| last.lba));
     let in_all = stretch.len();
     let is_worth_it = is_in_pieces(in_all as u64, pieces(&stretch));
     let can_move = |moving: &Moving| {
-        let segment = shared.segments.segment_of(moving.from);
-        matches!(shared.segments.role(segment), Role::Data | Role::Cold)
+        let segment = context.segments.segment_of(moving.from);
+        matches!(context.segments.role(segment), Role::Data | Role::Cold)
     };
     let mut moving: Vec<Moving> = stretch.into_iter().filter(can_move).collect();
     let fixed = in_all - moving.len();
     if fixed > in_all / FIXED_PART {
-        shared.disorder.is_held_by_log |= is_worth_it;
+        context.defrag.is_held_by_log |= is_worth_it;
         return None;
     }
     if !is_in_pieces(moving.len() as u64, pieces(&moving)) {
@@ -50,11 +50,11 @@ pub(super) fn next(shared: &mut Shared, groups: &Groups, blocks_max: u64) -> Opt
 }
 
 /// The first part on the list is looked at up to a block, or to its end.
-fn go_on_behind(shared: &mut Shared, blocks: &Range<u64>, last: Option<u64>) {
+fn go_on_behind(context: &mut DiskContext, blocks: &Range<u64>, last: Option<u64>) {
     let next = last.map_or(blocks.end, |last| last + 1);
-    match shared.disorder.parts.front_mut() {
+    match context.defrag.parts.front_mut() {
         Some(part) if next < blocks.end => part.blocks.start = next,
-        _ => drop(shared.disorder.parts.pop_front()),
+        _ => drop(context.defrag.parts.pop_front()),
     }
 }
 

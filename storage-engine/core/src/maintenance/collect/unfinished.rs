@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::control::{Readable, Uptime};
-use crate::disk::Shared;
-use crate::disk::repair::findings::READ_ERROR_PATIENCE;
+use crate::disk::DiskContext;
+use crate::disk::repair::findings::READ_ERROR_TIMEOUT;
 use crate::disk::space::segments::Role;
 use crate::time::Timestamp;
 
@@ -129,12 +129,12 @@ pub(super) struct Unfinished {
 
 impl Unfinished {
     /// `readable` is the result of the control reads, if the attempt was a retry and has met read errors.
-    pub(super) fn note(&mut self, shared: &Shared, segment: u32, obstacle: Obstacle, readable: Option<Readable>) {
+    pub(super) fn note(&mut self, context: &DiskContext, segment: u32, obstacle: Obstacle, readable: Option<Readable>) {
         let known: Option<&Attempt> = self.segments.get(&segment);
         let before: u32 = known.map_or(0, |own| own.late_count);
         let read_errors: Option<ReadErrors> = readable.map(|readable| {
             let pause: Duration = self.stalled_since.map_or(LEAVE_ALONE, |_| RETRY_AFTER);
-            self.uptime.note(shared.now, readable, pause + RETRY_TIME_MAX);
+            self.uptime.note(context.now, readable, pause + RETRY_TIME_MAX);
             let mut errors: ReadErrors = known.and_then(|own| own.read_errors).unwrap_or_else(|| ReadErrors {
                 since: self.uptime.total,
                 ..ReadErrors::default()
@@ -143,8 +143,8 @@ impl Unfinished {
             errors
         });
         let attempt: Attempt = Attempt {
-            epoch: shared.segments.epoch(segment),
-            at: shared.now,
+            epoch: context.segments.epoch(segment),
+            at: context.now,
             obstacle,
             late_count: if self.late_at.is_some() { before + 1 } else { 0 },
             read_errors,
@@ -173,7 +173,7 @@ impl Unfinished {
             self.bad_sectors_at = Some(now);
         }
         let is_known: bool = self.bad_sectors_at.is_some_and(|at| now.since(at) <= STALL_MEMORY);
-        let has_failed_long: bool = failing >= READ_ERROR_PATIENCE && errors.retries >= RETRIES_MIN;
+        let has_failed_long: bool = failing >= READ_ERROR_TIMEOUT && errors.retries >= RETRIES_MIN;
         Some(Patience {
             is_short,
             has_bad_sectors: is_short && is_known && is_partly_readable && failing >= BRIEF,
@@ -194,8 +194,8 @@ impl Unfinished {
         self.segments.get(&segment).is_some_and(|own| own.is_recent(now))
     }
 
-    pub(super) fn choose(&mut self, shared: &Shared, is_short: bool) -> Choice {
-        let (now, segments) = (shared.now, &shared.segments);
+    pub(super) fn choose(&mut self, context: &DiskContext, is_short: bool) -> Choice {
+        let (now, segments) = (context.now, &context.segments);
         self.segments.retain(|&segment, own| {
             segments.epoch(segment) == own.epoch
                 && segments.live_in(segment) > 0
@@ -208,7 +208,7 @@ impl Unfinished {
             self.stalled_since = None;
             return Choice::Any;
         }
-        if shared.is_first_waiter_blocked() {
+        if context.is_first_waiter_blocked() {
             self.stalled_since.get_or_insert((now, self.uptime.total));
         }
         let is_late: bool =

@@ -28,7 +28,7 @@ use super::unfinished::Patience;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::space::segments::Role;
-use crate::disk::{Shared, blocks_match};
+use crate::disk::{DiskContext, blocks_match};
 use crate::event::DiskFault;
 use crate::group::{Moving, Named};
 use crate::map::{DiskRun, LeafId};
@@ -165,13 +165,15 @@ impl Victim {
     }
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
-    pub(super) fn next_reads(&mut self, shared: &Shared) -> Vec<DiskRun> {
+    pub(super) fn next_reads(&mut self, context: &DiskContext) -> Vec<DiskRun> {
         if let Some(block) = self.control.as_ref().and_then(Control::next_block) {
             return vec![DiskRun::new(block, 1)];
         }
-        let blocks_max = Headroom::of(shared).read_blocks_max();
+        let blocks_max = Headroom::of(context).read_blocks_max();
         if self.wanted.is_empty() {
-            let is_empty = self.segment.is_none_or(|segment| shared.segments.live_in(segment) == 0);
+            let is_empty = self
+                .segment
+                .is_none_or(|segment| context.segments.live_in(segment) == 0);
             let left = self.end.saturating_sub(self.at).min(blocks_max);
             let next = (left > 0 && !is_empty).then_some(DiskRun::new(self.at, left));
             return next.into_iter().collect();
@@ -206,7 +208,7 @@ impl Victim {
     /// A stretch, or some live blocks, has come from the disk: from this block on.
     pub(super) fn was_read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &Groups,
         block: u64,
         result: Result<Bytes, DiskFault>,
@@ -222,36 +224,36 @@ impl Victim {
         match result {
             Ok(bytes) => {
                 if is_looking {
-                    self.look_through(shared, block, &bytes);
+                    self.look_through(context, block, &bytes);
                 }
                 self.stretches.push((block, bytes));
             }
             // Its headers cannot be read: the maps know what is in it.
             Err(_) if is_looking => {
-                shared.note_bad_sector(block);
+                context.note_bad_sector(block);
                 self.at = self.end;
             }
             Err(_) if !self.reads_apart => self.has_failed = true,
             Err(_) => {
                 if let Some(moving) = self.wanted.pop_front() {
-                    self.repair(shared, groups, moving, None);
+                    self.repair(context, groups, moving, None);
                 }
             }
         }
     }
 
     /// Learns what is in a stretch that begins with the header, a frame or a chunk.
-    fn look_through(&mut self, shared: &Shared, start: u64, bytes: &Bytes) {
+    fn look_through(&mut self, context: &DiskContext, start: u64, bytes: &Bytes) {
         let blocks = bytes.len() as u64 / BLOCK_BYTES;
         let mut at = start;
-        if start + shared.config.geometry.segment_blocks() == self.end {
+        if start + context.config.geometry.segment_blocks() == self.end {
             let header: Option<SegmentHeader> = bytes
                 .get(..SEGMENT_HEADER_BYTES)
                 .and_then(|bytes| SegmentHeader::decode(bytes).ok());
             let is_own = |header: &SegmentHeader| {
-                header.disk == shared.config.disk
+                header.disk == context.config.disk
                     && Some(header.segment) == self.segment
-                    && self.is_epoch(shared, header.epoch)
+                    && self.is_epoch(context, header.epoch)
             };
             self.chain = header.filter(is_own).map(|header| header.chain_before);
             at += 1;
@@ -260,8 +262,8 @@ impl Victim {
             #[allow(clippy::cast_possible_truncation, reason = "within a read of 1 MiB")]
             let rest = bytes.slice(((at - start) * BLOCK_BYTES) as usize..);
             let found = match self.role {
-                Role::Cold => self.chunk_at(shared, at, &rest),
-                _ => self.frame_at(shared, at, &rest),
+                Role::Cold => self.chunk_at(context, at, &rest),
+                _ => self.frame_at(context, at, &rest),
             };
             match found {
                 ScannedItem::Next(next) => at = next,
@@ -276,12 +278,12 @@ impl Victim {
     }
 
     /// Whether the segment is in use under this epoch.
-    fn is_epoch(&self, shared: &Shared, epoch: u64) -> bool {
+    fn is_epoch(&self, context: &DiskContext, epoch: u64) -> bool {
         self.segment
-            .is_some_and(|segment| shared.segments.epoch(segment) == epoch)
+            .is_some_and(|segment| context.segments.epoch(segment) == epoch)
     }
 
-    fn frame_at(&mut self, shared: &Shared, at: u64, rest: &Bytes) -> ScannedItem {
+    fn frame_at(&mut self, context: &DiskContext, at: u64, rest: &Bytes) -> ScannedItem {
         let Ok(header_bytes) = frame::header_bytes_of(rest) else {
             return ScannedItem::Nothing;
         };
@@ -289,10 +291,10 @@ impl Victim {
             return ScannedItem::NotRead;
         }
         let frame = match frame::decode(&rest.slice(..header_bytes)) {
-            Ok(frame) if frame.info.disk == shared.config.disk && frame.info.block == at => frame,
+            Ok(frame) if frame.info.disk == context.config.disk && frame.info.block == at => frame,
             _ => return ScannedItem::Nothing,
         };
-        if !self.is_epoch(shared, frame.info.segment_epoch) {
+        if !self.is_epoch(context, frame.info.segment_epoch) {
             return ScannedItem::Nothing;
         }
         self.chain = (self.chain == Some(frame.info.previous_chain)).then_some(frame.chain);
@@ -336,7 +338,7 @@ impl Victim {
         ScannedItem::Next(payload + u64::from(frame.info.payload_blocks))
     }
 
-    fn chunk_at(&mut self, shared: &Shared, at: u64, rest: &Bytes) -> ScannedItem {
+    fn chunk_at(&mut self, context: &DiskContext, at: u64, rest: &Bytes) -> ScannedItem {
         // The names of at most 255 blocks take two blocks at most.
         let Some((info, body, header_blocks)) = (1..=2_u32).find_map(|blocks| {
             let bytes = rest
@@ -350,10 +352,10 @@ impl Victim {
                 ScannedItem::Nothing
             };
         };
-        let is_ours = info.disk == shared.config.disk
+        let is_ours = info.disk == context.config.disk
             && info.block == at
             && info.kind == ChunkKind::Moved
-            && self.is_epoch(shared, info.epoch);
+            && self.is_epoch(context, info.epoch);
         let Some((runs, stamps)) = moved::decode_stamped(&body).ok().filter(|_| is_ours) else {
             return ScannedItem::Nothing;
         };
@@ -379,10 +381,10 @@ impl Victim {
     }
 
     /// Learns which of the blocks that were named are alive. Says whether it did: else it has to wait for leaves.
-    pub(super) fn sift(&mut self, shared: &mut Shared, groups: &Groups) -> bool {
+    pub(super) fn sift(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         while let Some(named) = self.named.front() {
             if let Some(group) = groups.get(&named.group) {
-                match group.if_live(named, shared.segments.live.as_mut()) {
+                match group.if_live(named, context.segments.live.as_mut()) {
                     Ok(live) => self.wanted.extend(live),
                     Err(_) => break,
                 }
@@ -392,11 +394,11 @@ impl Victim {
         if self
             .named
             .front()
-            .is_some_and(|first| !is_awaited(shared, groups, first))
+            .is_some_and(|first| !is_awaited(context, groups, first))
         {
             for named in &self.named {
-                if named.needs_leaves(shared.segments.live.as_ref()) {
-                    load_for(shared, groups, named);
+                if named.needs_leaves(context.segments.live.as_ref()) {
+                    load_for(context, groups, named);
                 }
             }
         }
@@ -408,7 +410,7 @@ impl Victim {
         clippy::cast_possible_truncation,
         reason = "places within a read of 1 MiB, or beyond it"
     )]
-    pub(super) fn take_wanted(&mut self, shared: &mut Shared, groups: &Groups) {
+    pub(super) fn take_wanted(&mut self, context: &mut DiskContext, groups: &Groups) {
         while let Some(moving) = self.wanted.front() {
             if self.is_batch_full() {
                 return;
@@ -424,12 +426,12 @@ impl Victim {
             };
             let Some(moving) = self.wanted.pop_front() else { break };
             if blocks_match(&data, &moving.crcs) {
-                let copied = shared
+                let copied = context
                     .memory
                     .filled(length, &mut |buffer| buffer.copy_from_slice(&data));
                 self.batch.push((moving, copied));
             } else {
-                self.repair(shared, groups, moving, Some(data));
+                self.repair(context, groups, moving, Some(data));
             }
         }
         self.stretches.clear();
@@ -437,14 +439,14 @@ impl Victim {
 
     /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A block that
     /// has turned out to be lost is replaced by its placeholder then, but only for the sake of its segment.
-    fn repair(&mut self, shared: &mut Shared, groups: &Groups, moving: Moving, data: Option<Bytes>) {
+    fn repair(&mut self, context: &mut DiskContext, groups: &Groups, moving: Moving, data: Option<Bytes>) {
         if !moving.is_from_map {
             return self.named.push_back(Named {
                 stamp: None,
                 ..moving.named()
             });
         }
-        if let Some(data) = shared.take_unwritable(moving.from, &moving.crcs) {
+        if let Some(data) = context.take_unwritable(moving.from, &moving.crcs) {
             return self.batch.push((moving, data));
         }
         let replica = groups.get(&moving.group);
@@ -454,18 +456,18 @@ impl Victim {
         };
         let is_replaced: bool = data.as_ref().is_some_and(|data| is_placeholder(data, moving.crcs[0]));
         if is_replaced {
-            shared.note_placeholder(moving.group, moving.from);
+            context.note_placeholder(moving.group, moving.from);
         }
         let is_in_the_way: bool = match (&data, self.control.as_ref().and_then(Control::result)) {
-            (Some(_), _) => self.patience.is_short || (self.segment.is_some() && shared.has_long_failed(moving.from)),
+            (Some(_), _) => self.patience.is_short || (self.segment.is_some() && context.has_long_failed(moving.from)),
             (None, None | Some(Readable::Nothing)) => false,
             (None, Some(Readable::Segment | Readable::OnlyElsewhere)) => {
                 self.patience.has_bad_sectors
-                    || (self.patience.has_failed_long && shared.is_long_unreadable(moving.from))
+                    || (self.patience.has_failed_long && context.is_long_unreadable(moving.from))
             }
         };
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
-        if may_replace && shared.stays_lost(moving.from) && !mutated!(shared.seeded, LossPinsSegment) {
+        if may_replace && context.stays_lost(moving.from) && !mutated!(context.seeded, LossPinsSegment) {
             let data: Bytes = placeholder(moving.crcs[0]);
             return self.batch.push((
                 Moving {
@@ -488,12 +490,12 @@ impl Victim {
             crcs: moving.crcs,
             data,
         };
-        group.find_lost(shared, &loss, Consumer::Later);
+        group.find_lost(context, &loss, Consumer::Later);
     }
 
     /// What the segment says of itself was looked at: what is still counted as alive and not wanted, the maps know. Says whether there
     /// is more to do at once.
-    pub(super) fn search_maps(&mut self, shared: &mut Shared, groups: &Groups) -> bool {
+    pub(super) fn search_maps(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         let Some(segment) = self.segment else { return true };
         let (number, from) = match self.search {
             Search::Done => return true,
@@ -502,7 +504,7 @@ impl Victim {
                 let gathered = self.batch_blocks();
                 // What a map that was given up named may be counted still.
                 let is_known =
-                    u64::from(shared.segments.live_in(segment)) <= gathered || !shared.discarded.is_settled();
+                    u64::from(context.segments.live_in(segment)) <= gathered || !context.discarded.is_settled();
                 if self.is_damaged || is_known {
                     self.search = Search::Done;
                     return true;
@@ -517,7 +519,7 @@ impl Victim {
         };
         let from = if *next == number { from } else { LeafId::FIRST };
         let number = *next;
-        let range = shared.segments.blocks_of(segment);
+        let range = context.segments.blocks_of(segment);
         let known: BTreeSet<u64> = self.batch.iter().map(|(moving, _)| moving.from).collect();
         let mut found = |moving: Moving| {
             if !known.contains(&moving.from) {
@@ -532,7 +534,7 @@ impl Victim {
             Ok(None) => self.search = Search::From(number.next(), LeafId::FIRST),
             Err(missing) => {
                 self.search = Search::From(number, from);
-                shared.load(number, state.map(), missing);
+                context.load(number, state.map(), missing);
                 return false;
             }
         }

@@ -16,7 +16,7 @@ use cairn_api::units::Lba;
 use cairn_format::moved::Stamp;
 use cairn_format::peer::RepairSource;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::findings::{Finding, Verdict};
@@ -42,23 +42,23 @@ pub(crate) struct LostReview {
 impl LostReview {
     /// Does what is due. It costs a disk without lost blocks three comparisons.
     #[inline]
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &Groups) {
-        let repairs = &shared.repairs;
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &Groups) {
+        let repairs = &context.repairs;
         if !(repairs.findings.is_empty() && repairs.lost.is_empty() && repairs.lost.is_saved()) {
-            self.review(shared, groups);
+            self.review(context, groups);
         }
     }
 
     #[cold]
-    fn review(&mut self, shared: &mut Shared, groups: &Groups) {
-        take_findings(shared, groups);
-        if self.survey.step(shared, groups) {
-            self.retry.after_change(shared.now);
+    fn review(&mut self, context: &mut DiskContext, groups: &Groups) {
+        take_findings(context, groups);
+        if self.survey.step(context, groups) {
+            self.retry.after_change(context.now);
         }
-        self.retry.step(shared, groups);
-        if !shared.repairs.lost.is_saved() && shared.now >= self.next_save {
-            self.next_save = shared.now.after(SAVE_PAUSE);
-            shared.checkpointed.request();
+        self.retry.step(context, groups);
+        if !context.repairs.lost.is_saved() && context.now >= self.next_save {
+            self.next_save = context.now.after(SAVE_PAUSE);
+            context.checkpointed.request();
         }
     }
 
@@ -68,38 +68,38 @@ impl LostReview {
     }
 
     /// The link to a disk has come up.
-    pub(crate) fn peer_up(&mut self, shared: &Shared, groups: &Groups, disk: DiskId) {
-        let mut listed = shared.repairs.lost.groups_from(GroupId(0));
+    pub(crate) fn peer_up(&mut self, context: &DiskContext, groups: &Groups, disk: DiskId) {
+        let mut listed = context.repairs.lost.groups_from(GroupId(0));
         if listed.any(|group| {
             groups
                 .get(&group)
-                .is_some_and(|own| own.may_be_supplied_by(shared, disk))
+                .is_some_and(|own| own.may_be_supplied_by(context, disk))
         }) {
-            self.retry.soon(shared.now);
+            self.retry.soon(context.now);
         }
     }
 }
 
-fn take_findings(shared: &mut Shared, groups: &Groups) {
-    while let Some(finding) = shared.repairs.findings.front().copied() {
+fn take_findings(context: &mut DiskContext, groups: &Groups) {
+    while let Some(finding) = context.repairs.findings.front().copied() {
         if let Some(group) = groups.get(&finding.group) {
             let (lba, block): (Lba, DiskBlock) = (Lba(finding.lba), DiskBlock(finding.block));
             match group.map().look(|map| map.stamp_of(lba, block)) {
-                Ok(Some(stamp)) => take_finding(shared, group, finding, stamp),
+                Ok(Some(stamp)) => take_finding(context, group, finding, stamp),
                 Ok(None) => {}
-                Err(missing) => return shared.load(finding.group, group.map(), missing),
+                Err(missing) => return context.load(finding.group, group.map(), missing),
             }
         }
-        shared.repairs.findings.pop_front();
+        context.repairs.findings.pop_front();
     }
 }
 
-fn take_finding(shared: &mut Shared, replica: &Group, finding: Finding, stamp: Stamp) {
+fn take_finding(context: &mut DiskContext, replica: &Group, finding: Finding, stamp: Stamp) {
     let Finding { group, lba, block, .. }: Finding = finding;
     match finding.verdict {
-        Verdict::Lost => shared.repairs.lost.insert(group, lba, stamp.birth, LogIndex(0)),
-        Verdict::Intact => shared.repairs.lost.remove(group, lba, stamp.birth),
-        Verdict::Suspect if shared.repairs.is_about(&(block..block + 1)) => {}
+        Verdict::Lost => context.repairs.lost.insert(group, lba, stamp.birth, LogIndex(0)),
+        Verdict::Intact => context.repairs.lost.remove(group, lba, stamp.birth),
+        Verdict::Suspect if context.repairs.is_about(&(block..block + 1)) => {}
         Verdict::Suspect => {
             let loss: Loss = Loss {
                 group,
@@ -109,7 +109,7 @@ fn take_finding(shared: &mut Shared, replica: &Group, finding: Finding, stamp: S
                 crcs: vec![stamp.crc],
                 data: None,
             };
-            replica.find_lost(shared, &loss, Consumer::Later);
+            replica.find_lost(context, &loss, Consumer::Later);
         }
     }
 }

@@ -9,7 +9,7 @@ use cairn_format::peer::RepairSource;
 
 use super::Groups;
 use super::survey::listed_blocks;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::base::BASES_MAX;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
@@ -65,25 +65,25 @@ impl Retry {
         (self.next_round, self.pause) = (self.next_round.min(now.after(PAUSE_MIN)), Duration::ZERO);
     }
 
-    pub(super) fn step(&mut self, shared: &mut Shared, groups: &Groups) {
-        if self.cursor.is_none() && shared.now >= self.next_round && !mutated!(shared.seeded, LossNeverRetried) {
+    pub(super) fn step(&mut self, context: &mut DiskContext, groups: &Groups) {
+        if self.cursor.is_none() && context.now >= self.next_round && !mutated!(context.seeded, LossNeverRetried) {
             self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-            (self.cursor, self.next_round) = (Some(Cursor::at(GroupId(0))), shared.now.after(self.pause));
+            (self.cursor, self.next_round) = (Some(Cursor::at(GroupId(0))), context.now.after(self.pause));
             self.is_asked = std::mem::take(&mut self.is_next_asked);
         }
         while let Some(cursor) = self.cursor
-            && !shared.repairs.is_working_for(Consumer::Listed)
-            && self.request_next(shared, groups, cursor)
+            && !context.repairs.is_working_for(Consumer::Listed)
+            && self.request_next(context, groups, cursor)
         {}
         self.is_asked &= self.cursor.is_some();
-        shared.repairs.is_retry_owed = self.is_next_asked || self.is_asked;
+        context.repairs.is_retry_owed = self.is_next_asked || self.is_asked;
     }
 
     /// Returns whether the round can go on in this turn.
-    fn request_next(&mut self, shared: &mut Shared, groups: &Groups, cursor: Cursor) -> bool {
-        let word: Option<LostWord> = shared.repairs.lost.word(cursor.group, cursor.from);
+    fn request_next(&mut self, context: &mut DiskContext, groups: &Groups, cursor: Cursor) -> bool {
+        let word: Option<LostWord> = context.repairs.lost.word(cursor.group, cursor.from);
         let Some((word, group)) = word.zip(groups.get(&cursor.group)) else {
-            self.cursor = shared
+            self.cursor = context
                 .repairs
                 .lost
                 .groups_from(cursor.group.next())
@@ -100,7 +100,7 @@ impl Retry {
         let loss: Option<Loss> = match listed_blocks(group, word) {
             Ok(found) => first_run(cursor.group, &found, first),
             Err(missing) => {
-                shared.load(cursor.group, group.map(), missing);
+                context.load(cursor.group, group.map(), missing);
                 return false;
             }
         };
@@ -115,8 +115,10 @@ impl Retry {
             ..cursor
         });
         let family = std::iter::successors(Some(group), |clone| groups.get(&clone.source()?));
-        family.take(1 + BASES_MAX).for_each(|own| own.read_twins(shared, &loss));
-        group.find_lost(shared, &loss, Consumer::Listed);
+        family
+            .take(1 + BASES_MAX)
+            .for_each(|own| own.read_twins(context, &loss));
+        group.find_lost(context, &loss, Consumer::Listed);
         false
     }
 }

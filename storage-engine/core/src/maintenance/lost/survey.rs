@@ -7,7 +7,7 @@ use cairn_api::ids::GroupId;
 use cairn_format::lost::{LostWord, WORD_BLOCKS};
 
 use super::Groups;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::repair::lost::WordKey;
 use crate::event::{LostBlocks, LostRange};
 use crate::group::Group;
@@ -39,8 +39,8 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Returns whether a replica reports more lost blocks than before.
-    pub(super) fn step(&mut self, shared: &mut Shared, groups: &Groups) -> bool {
-        let Some(mut walk) = self.walk.take().or_else(|| self.begin(shared, groups)) else {
+    pub(super) fn step(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
+        let Some(mut walk) = self.walk.take().or_else(|| self.begin(context, groups)) else {
             return false;
         };
         // While a state is staged, its blocks may be listed and not in the map yet.
@@ -48,11 +48,11 @@ impl Survey {
             return false;
         };
         for _ in 0..STEP_WORDS {
-            let Some(word) = shared.repairs.lost.word(walk.group, walk.from) else {
-                return walk.publish(shared);
+            let Some(word) = context.repairs.lost.word(walk.group, walk.from) else {
+                return walk.publish(context);
             };
-            if let Err(missing) = walk.visit(shared, group, word) {
-                shared.load(walk.group, group.map(), missing);
+            if let Err(missing) = walk.visit(context, group, word) {
+                context.load(walk.group, group.map(), missing);
                 break;
             }
         }
@@ -60,18 +60,18 @@ impl Survey {
         false
     }
 
-    fn begin(&mut self, shared: &mut Shared, groups: &Groups) -> Option<Walk> {
-        while shared.now >= self.next_round {
-            let Some(number) = shared.repairs.lost.groups_from(self.from).next() else {
-                (self.from, self.next_round) = (GroupId(0), shared.now.after(PAUSE));
+    fn begin(&mut self, context: &mut DiskContext, groups: &Groups) -> Option<Walk> {
+        while context.now >= self.next_round {
+            let Some(number) = context.repairs.lost.groups_from(self.from).next() else {
+                (self.from, self.next_round) = (GroupId(0), context.now.after(PAUSE));
                 break;
             };
             self.from = number.next();
             let Some(group) = groups.get(&number) else {
-                shared.repairs.lost.forget(number);
+                context.repairs.lost.forget(number);
                 continue;
             };
-            if let Some(version) = shared.repairs.lost.outdated(number, group.applied()) {
+            if let Some(version) = context.repairs.lost.outdated(number, group.applied()) {
                 return Some(Walk {
                     group: number,
                     from: Bound::Unbounded,
@@ -85,7 +85,7 @@ impl Survey {
 }
 
 impl Walk {
-    fn visit(&mut self, shared: &mut Shared, group: &Group, word: LostWord) -> Result<(), Missing> {
+    fn visit(&mut self, context: &mut DiskContext, group: &Group, word: LostWord) -> Result<(), Missing> {
         let found: Vec<(Owner, LocatedBlock)> = listed_blocks(group, word)?;
         let mut present: u64 = 0;
         for (owner, located) in found {
@@ -103,13 +103,13 @@ impl Walk {
         }
         let key: WordKey = (word.lba, word.birth);
         if !group.awaits(word.entry) {
-            shared.repairs.lost.remove_bits(self.group, key, !present);
+            context.repairs.lost.remove_bits(self.group, key, !present);
         }
         self.from = Bound::Excluded(key);
         Ok(())
     }
 
-    fn publish(mut self, shared: &mut Shared) -> bool {
+    fn publish(mut self, context: &mut DiskContext) -> bool {
         self.ranges
             .sort_by_key(|range| (range.is_in_volume, range.snapshots, range.lba));
         let mut ranges: Vec<LostRange> = Vec::new();
@@ -121,9 +121,9 @@ impl Walk {
             ranges: ranges.into(),
             is_truncated: false,
         };
-        let has_grown: bool = shown.blocks() > shared.repairs.lost.shown(self.group).blocks();
-        if shared.repairs.lost.show(self.group, shown, self.begun_at) {
-            shared.beats.changed.insert(self.group);
+        let has_grown: bool = shown.blocks() > context.repairs.lost.shown(self.group).blocks();
+        if context.repairs.lost.show(self.group, shown, self.begun_at) {
+            context.beats.changed.insert(self.group);
         }
         has_grown
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::units::BLOCK_SIZE;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 use crate::mutation::mutated;
 
@@ -22,10 +22,10 @@ pub(super) struct AnchorScrub {
 
 impl AnchorScrub {
     /// What to read next; `None` when all was read.
-    pub(super) fn next(&mut self, shared: &Shared) -> Option<ReadRange> {
-        self.generation = shared.checkpointed.generation();
+    pub(super) fn next(&mut self, context: &DiskContext) -> Option<ReadRange> {
+        self.generation = context.checkpointed.generation();
         let offset: Option<&u64> = ANCHOR_OFFSETS.get(self.next);
-        let offset: u64 = *offset.filter(|_| !mutated!(shared.seeded, ScrubSkipsAnchors))?;
+        let offset: u64 = *offset.filter(|_| !mutated!(context.seeded, ScrubSkipsAnchors))?;
         Some(ReadRange {
             offset,
             length: BLOCK_SIZE,
@@ -33,11 +33,11 @@ impl AnchorScrub {
     }
 
     /// Returns whether an anchor is corrupt.
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> bool {
+    pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) -> bool {
         let offset: u64 = ANCHOR_OFFSETS[self.next];
         let newer: Anchor = Anchor {
             generation: self.generation,
-            ..Anchor::formatted(shared.config.disk)
+            ..Anchor::formatted(context.config.disk)
         };
         let generation_min: u64 = self.generation.saturating_sub((offset != newer.offset()).into());
         let found: Option<Anchor> = result.as_ref().ok().and_then(|bytes| Anchor::decode(bytes).ok());
@@ -48,8 +48,8 @@ impl AnchorScrub {
         }
         self.next += 1;
         if !is_intact {
-            tracing::warn!(disk = %shared.config.disk, offset, "an anchor is corrupt: writing a new checkpoint");
-            shared.checkpointed.replace();
+            tracing::warn!(disk = %context.config.disk, offset, "an anchor is corrupt: writing a new checkpoint");
+            context.checkpointed.replace();
         }
         !is_intact
     }

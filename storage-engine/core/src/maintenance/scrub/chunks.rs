@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::chunk;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::head::ChunkPlace;
 use crate::event::{DiskFault, ReadRange};
 
@@ -18,15 +18,15 @@ pub(super) struct ChunkScrub {
 }
 
 impl ChunkScrub {
-    pub(super) fn new(shared: &Shared) -> Self {
+    pub(super) fn new(context: &DiskContext) -> Self {
         Self {
-            unread: shared.checkpointed.chunks.clone(),
+            unread: context.checkpointed.chunks.clone(),
         }
     }
 
     /// What to read next; `None` when all was read. Chunks that are not needed any more are passed over.
-    pub(super) fn next(&mut self, shared: &Shared) -> Option<ReadRange> {
-        let is_gone = |own: &mut (u64, ChunkPlace)| shared.checkpointed.chunks.binary_search(own).is_err();
+    pub(super) fn next(&mut self, context: &DiskContext) -> Option<ReadRange> {
+        let is_gone = |own: &mut (u64, ChunkPlace)| context.checkpointed.chunks.binary_search(own).is_err();
         while self.unread.pop_if(is_gone).is_some() {}
         let (_, ChunkPlace { block, blocks }) = *self.unread.last()?;
         Some(ReadRange {
@@ -36,16 +36,16 @@ impl ChunkScrub {
     }
 
     /// Returns whether the chunk is corrupt.
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> bool {
+    pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) -> bool {
         let Some((generation, ChunkPlace { block, .. })) = self.unread.pop() else {
             return false;
         };
         let found = result.as_ref().ok().and_then(|bytes| chunk::decode(bytes).ok());
-        let own = (shared.config.disk, block, generation);
+        let own = (context.config.disk, block, generation);
         let is_corrupt: bool = found.is_none_or(|(info, _)| (info.disk, info.block, info.generation) != own);
         if is_corrupt {
-            tracing::warn!(disk = %shared.config.disk, offset = block * BLOCK_BYTES, "the last checkpoint is corrupt: writing a new one");
-            shared.checkpointed.replace();
+            tracing::warn!(disk = %context.config.disk, offset = block * BLOCK_BYTES, "the last checkpoint is corrupt: writing a new one");
+            context.checkpointed.replace();
         }
         is_corrupt
     }

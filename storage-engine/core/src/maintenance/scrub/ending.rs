@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
 /// No checkpoint may be able to begin, or to cut a corrupt header off. The pass then ends without, and says so.
@@ -25,24 +25,24 @@ impl Ending {
     }
 
     /// `None` while it waits, and then whether the disk's structures are repaired. A replica that has stopped forbids checkpoints.
-    pub(super) fn outcome(&mut self, shared: &mut Shared, may_checkpoint: bool) -> Option<bool> {
-        let is_late: bool = shared.now.since(self.since) > TIMEOUT;
-        let repairs = &shared.repairs;
+    pub(super) fn outcome(&mut self, context: &mut DiskContext, may_checkpoint: bool) -> Option<bool> {
+        let is_late: bool = context.now.since(self.since) > TIMEOUT;
+        let repairs = &context.repairs;
         if self.generation.is_none() {
             let is_retried: bool = repairs.lost.is_empty() || !repairs.is_retry_owed;
-            let is_written: bool = repairs.write_backs() == 0 && !shared.is_clearing();
+            let is_written: bool = repairs.write_backs() == 0 && !context.is_clearing();
             let is_settled: bool = is_retried && is_written && repairs.findings.is_empty() && repairs.lost.is_shown();
             if !is_settled && !is_late {
                 return None;
             }
             if !repairs.lost.is_saved() {
-                shared.checkpointed.request();
+                context.checkpointed.request();
             }
         }
-        let generation: u64 = *self.generation.get_or_insert(shared.checkpointed.owed());
-        let is_stored: bool = shared.checkpointed.generation() >= generation;
-        let is_repaired: bool = is_stored && shared.damaged_frame.is_none();
-        let is_coming: bool = !is_stored && shared.checkpointed.is_writing();
+        let generation: u64 = *self.generation.get_or_insert(context.checkpointed.owed());
+        let is_stored: bool = context.checkpointed.generation() >= generation;
+        let is_repaired: bool = is_stored && context.damaged_frame.is_none();
+        let is_coming: bool = !is_stored && context.checkpointed.is_writing();
         (is_repaired || !may_checkpoint || (is_late && !is_coming)).then_some(is_repaired)
     }
 }

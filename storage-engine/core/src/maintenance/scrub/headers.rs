@@ -12,7 +12,7 @@ use cairn_format::anchor::LogBeginning;
 use cairn_format::frame::{self, FRAME_HEADER_BYTES_MAX};
 use cairn_format::segment::SegmentHeader;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 
 /// What is left to be read of one segment.
@@ -31,13 +31,13 @@ pub(super) struct HeaderScrub {
 }
 
 impl HeaderScrub {
-    pub(super) fn new(shared: &Shared) -> Self {
-        let log = &shared.log;
+    pub(super) fn new(context: &DiskContext) -> Self {
+        let log = &context.log;
         let unread = |ordinal: usize| {
             let begins: LogBeginning = log.beginning(ordinal)?;
             Some(Unread {
                 begins,
-                offset: shared.config.geometry.segment_offset(begins.segment),
+                offset: context.config.geometry.segment_offset(begins.segment),
                 sequence: begins.sequence,
                 end: log
                     .beginning(ordinal + 1)
@@ -51,11 +51,11 @@ impl HeaderScrub {
 
     /// What to read next; `None` when all was read.
     #[allow(clippy::cast_possible_truncation, reason = "64 KiB")]
-    pub(super) fn next(&mut self, shared: &Shared) -> Option<ReadRange> {
+    pub(super) fn next(&mut self, context: &DiskContext) -> Option<ReadRange> {
         self.segments
-            .retain(|own| own.sequence < own.end && shared.log.has_frame(own.begins.sequence));
+            .retain(|own| own.sequence < own.end && context.log.has_frame(own.begins.sequence));
         let offset: u64 = self.segments.front()?.offset;
-        let length: u32 = shared
+        let length: u32 = context
             .log
             .bytes_to_segment_end(offset)
             .min(FRAME_HEADER_BYTES_MAX as u32);
@@ -63,14 +63,14 @@ impl HeaderScrub {
     }
 
     /// Returns whether a header is known to be corrupt.
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> bool {
+    pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) -> bool {
         let Some(own) = self.segments.front_mut() else {
             return false;
         };
-        let is_flawed: bool = !result.as_ref().is_ok_and(|bytes| own.follow(shared, bytes));
+        let is_flawed: bool = !result.as_ref().is_ok_and(|bytes| own.follow(context, bytes));
         if is_flawed {
             own.end = own.sequence;
-            shared.header_damaged_in(own.begins.sequence, own.offset);
+            context.header_damaged_in(own.begins.sequence, own.offset);
         }
         is_flawed && result.is_ok()
     }
@@ -79,8 +79,8 @@ impl HeaderScrub {
 impl Unread {
     /// Goes over the headers in what was read at its offset; false at one that is not what it should be.
     #[allow(clippy::cast_possible_truncation, reason = "places within a segment")]
-    fn follow(&mut self, shared: &Shared, bytes: &Bytes) -> bool {
-        let (start, geometry) = (self.offset, &shared.config.geometry);
+    fn follow(&mut self, context: &DiskContext, bytes: &Bytes) -> bool {
+        let (start, geometry) = (self.offset, &context.config.geometry);
         if start == geometry.segment_offset(self.begins.segment) {
             let header: Option<SegmentHeader> = bytes
                 .get(..BLOCK_SIZE as usize)
@@ -95,7 +95,7 @@ impl Unread {
             if self.offset > start && frame::header_bytes_of(&rest).is_ok_and(|needed| needed > rest.len()) {
                 return true;
             }
-            let own = (shared.config.disk, self.offset / BLOCK_BYTES, self.sequence);
+            let own = (context.config.disk, self.offset / BLOCK_BYTES, self.sequence);
             let found = frame::decode(&rest).ok();
             let Some(frame) = found.filter(|frame| (frame.info.disk, frame.info.block, frame.info.sequence) == own)
             else {

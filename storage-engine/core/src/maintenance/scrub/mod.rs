@@ -53,7 +53,7 @@ use cairn_format::peer::RepairSource;
 use crate::config::ScrubSettings;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{ReadPurpose, Shared, blocks_match};
+use crate::disk::{DiskContext, ReadPurpose, blocks_match};
 use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, ScrubRequest, ScrubStatus};
 use crate::group::Group;
 use crate::mutation::mutated;
@@ -127,16 +127,16 @@ impl Scrub {
     }
 
     /// One that verifies a single replica as fast as it can, and numbers its reads from `serial` on.
-    fn of_replica(shared: &Shared, group: GroupId, serial: u64) -> Self {
+    fn of_replica(context: &DiskContext, group: GroupId, serial: u64) -> Self {
         let settings: ScrubSettings = ScrubSettings {
             bytes_per_s: 0,
             ..ScrubSettings::default()
         };
         let origin: ScrubPlace = ScrubPlace::in_volume(group, Lba(0));
         Self {
-            pass: Some(Pass::new(shared, origin, u64::MAX, Scope::Replica(group))),
+            pass: Some(Pass::new(context, origin, u64::MAX, Scope::Replica(group))),
             serial,
-            ..Self::new(settings, shared.now)
+            ..Self::new(settings, context.now)
         }
     }
 
@@ -155,21 +155,21 @@ impl Scrub {
     }
 
     /// Somebody asks for a pass, for another pace, or for the end of it.
-    pub(crate) fn ask(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
+    pub(crate) fn ask(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
         let (bytes_per_s, scans_surface): (Option<u64>, bool) = match request {
             ScrubRequest::Begin { bytes_per_s } => (bytes_per_s, false),
             ScrubRequest::BeginSurface { bytes_per_s } => (bytes_per_s, true),
             ScrubRequest::Stop => return self.pass = None,
             ScrubRequest::BeforeStop => {
-                self.superblocks.begin(shared);
-                return self.begin_before_stop(shared);
+                self.superblocks.begin(context);
+                return self.begin_before_stop(context);
             }
         };
         match &mut self.pass {
             Some(pass) if pass.scope == Scope::BeforeStop => {}
             Some(pass) if pass.is_requested && (pass.scans_surface || !scans_surface) => {
                 pass.bytes_per_s = bytes_per_s.unwrap_or(pass.bytes_per_s);
-                pass.next = shared.now;
+                pass.next = context.now;
                 // What this round has read is older than the request.
                 pass.repeats |= pass.rounds > 0;
             }
@@ -177,29 +177,29 @@ impl Scrub {
             _ => {
                 let set = Some(self.settings.bytes_per_s).filter(|set| *set > 0);
                 let bytes_per_s: u64 = bytes_per_s.or(set).unwrap_or(ASKED_BYTES_PER_S);
-                self.begin(shared, groups, bytes_per_s, scans_surface).is_requested = true;
+                self.begin(context, groups, bytes_per_s, scans_surface).is_requested = true;
             }
         }
     }
 
     fn begin(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &BTreeMap<GroupId, Group>,
         bytes_per_s: u64,
         scans_surface: bool,
     ) -> &mut Pass {
-        let now = shared.now;
-        let chosen = shared.random_below(groups.len() as u64);
+        let now = context.now;
+        let chosen = context.random_below(groups.len() as u64);
         let (group, size) = usize::try_from(chosen)
             .ok()
             .and_then(|chosen| groups.iter().nth(chosen))
             .map_or((GroupId(0), 0), |(number, group)| (*number, group.map().size_blocks()));
-        let origin = ScrubPlace::in_volume(group, Lba(shared.random_below(size)));
+        let origin = ScrubPlace::in_volume(group, Lba(context.random_below(size)));
         self.due = now.after(self.settings.every.max(EVERY_MIN));
-        let mut pass: Pass = Pass::new(shared, origin, bytes_per_s, Scope::Disk);
+        let mut pass: Pass = Pass::new(context, origin, bytes_per_s, Scope::Disk);
         pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
-        pass.blocks_expected += u64::from(scans_surface) * SurfaceScan::blocks(shared);
+        pass.blocks_expected += u64::from(scans_surface) * SurfaceScan::blocks(context);
         pass.scans_surface = scans_surface;
         self.superblocks.damage = DamageCounts::default();
         self.pass.insert(pass)
@@ -207,27 +207,27 @@ impl Scrub {
 
     /// Begins what is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a page of their map.
     #[inline]
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, stopped: usize) {
-        if self.pass.is_none() && self.settings.bytes_per_s > 0 && shared.now >= self.due {
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, stopped: usize) {
+        if self.pass.is_none() && self.settings.bytes_per_s > 0 && context.now >= self.due {
             self.begin(
-                shared,
+                context,
                 groups,
                 self.settings.bytes_per_s,
-                shared.repairs.is_surface_owed,
+                context.repairs.is_surface_owed,
             );
         }
-        if self.pass.as_ref().is_some_and(|pass| shared.now >= pass.next) {
-            self.read_next(shared, groups, stopped as u64);
-            self.go_on_if_durable(shared, stopped as u64);
+        if self.pass.as_ref().is_some_and(|pass| context.now >= pass.next) {
+            self.read_next(context, groups, stopped as u64);
+            self.go_on_if_durable(context, stopped as u64);
         }
     }
 
-    fn read_next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, stopped: u64) {
-        let now = shared.now;
+    fn read_next(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, stopped: u64) {
+        let now = context.now;
         let Some(pass) = self.pass.as_mut().filter(|pass| matches!(pass.step, ScrubStep::Ready)) else {
             return;
         };
-        if pass.surface.as_ref().is_some_and(|scan| scan.is_waiting(shared)) {
+        if pass.surface.as_ref().is_some_and(|scan| scan.is_waiting(context)) {
             pass.next = now.after(POLL_AFTER);
             return;
         }
@@ -237,56 +237,56 @@ impl Scrub {
         } else {
             pass.next
         };
-        let structure: Option<ReadRange> = pass.structures.as_mut().and_then(|own| own.next(shared, groups));
-        let surface = || pass.surface.as_ref()?.next(shared);
+        let structure: Option<ReadRange> = pass.structures.as_mut().and_then(|own| own.next(context, groups));
+        let surface = || pass.surface.as_ref()?.next(context);
         if let Some(ReadRange { offset, length }) = structure.or_else(|| pass.unused.as_ref()?.next()).or_else(surface)
         {
             self.serial += 1;
             (pass.step, pass.next) = (ScrubStep::ReadingStructures, since.after(pass.time_for(length)));
             let (group, serial): (GroupId, u64) = (GroupId(0), self.serial);
-            return shared.read(offset, length, ReadPurpose::Scrub { group, serial });
+            return context.read(offset, length, ReadPurpose::Scrub { group, serial });
         }
         if let Some(surface) = pass.surface.take() {
-            pass.bad_segments = surface.end(shared);
-            shared.repairs.is_surface_owed = false;
-            return self.begin_round(shared, true);
+            pass.bad_segments = surface.end(context);
+            context.repairs.is_surface_owed = false;
+            return self.begin_round(context, true);
         }
         if let Some(unused) = pass.unused.take() {
             let has_found: bool = unused.has_found() || pass.corrupt_in_round > 0;
             return match has_found {
                 true if pass.rounds >= ROUNDS_MAX && unused.is_withheld => {
-                    self.end(shared, Fitness::NotRewritten, stopped);
+                    self.end(context, Fitness::NotRewritten, stopped);
                 }
-                true if pass.rounds >= ROUNDS_MAX => self.end(shared, Fitness::Unreadable, stopped),
-                false if !pass.repeats && pass.scans_surface && shared.has_free_suspect() => {
-                    self.end(shared, Fitness::NotRewritten, stopped);
+                true if pass.rounds >= ROUNDS_MAX => self.end(context, Fitness::Unreadable, stopped),
+                false if !pass.repeats && pass.scans_surface && context.has_free_suspect() => {
+                    self.end(context, Fitness::NotRewritten, stopped);
                 }
-                false if !pass.repeats => self.end(shared, Fitness::Fit, stopped),
-                _ => self.begin_round(shared, has_found),
+                false if !pass.repeats => self.end(context, Fitness::Fit, stopped),
+                _ => self.begin_round(context, has_found),
             };
         }
         if pass.structures.take_if(|structures| structures.is_done()).is_some() {
             pass.step = ScrubStep::Ending(Ending::new(now));
             return;
         }
-        if pass.structures.is_some() || shared.repairs.write_backs() > WRITE_BACKS_WAITING_MAX {
+        if pass.structures.is_some() || context.repairs.write_backs() > WRITE_BACKS_WAITING_MAX {
             pass.next = now.after(POLL_AFTER);
             return;
         }
-        self.read_stretches(shared, groups, since);
+        self.read_stretches(context, groups, since);
     }
 
     /// Reads the next blocks of volumes, whose time counts from `since`, or begins the part that follows them.
-    fn read_stretches(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, since: Timestamp) {
+    fn read_stretches(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, since: Timestamp) {
         let Some(pass) = &mut self.pass else { return };
-        let now: Timestamp = shared.now;
+        let now: Timestamp = context.now;
         let stretches = match pass.next_stretches(groups) {
             Ok(stretches) if stretches.is_empty() && pass.scans_surface => {
                 (pass.surface, pass.next) = (Some(SurfaceScan::default()), now.after(POLL_AFTER));
                 return;
             }
             Ok(stretches) if stretches.is_empty() && pass.scope == Scope::Disk => {
-                return self.begin_round(shared, true);
+                return self.begin_round(context, true);
             }
             Ok(stretches) if stretches.is_empty() => {
                 pass.step = ScrubStep::Ending(Ending::new(now));
@@ -295,7 +295,7 @@ impl Scrub {
             Ok(stretches) => stretches,
             Err(MissingLeaves { group, leaves, .. }) => {
                 if let Some(state) = groups.get(&group) {
-                    shared.load(group, state.map(), leaves);
+                    context.load(group, state.map(), leaves);
                 }
                 return;
             }
@@ -307,7 +307,7 @@ impl Scrub {
             self.serial += 1;
             let (group, serial) = (stretch.group, self.serial);
             let purpose = ReadPurpose::Scrub { group, serial };
-            shared.read(stretch.block * BLOCK_BYTES, stretch.bytes(), purpose);
+            context.read(stretch.block * BLOCK_BYTES, stretch.bytes(), purpose);
         }
         let unread = |stretch: ScrubStretch| (stretch, Found::Nothing);
         pass.step = ScrubStep::Reading(Batch {
@@ -317,72 +317,72 @@ impl Scrub {
     }
 
     /// A round that is only repeated for a request does not count towards the limit.
-    fn begin_round(&mut self, shared: &mut Shared, counts: bool) {
+    fn begin_round(&mut self, context: &mut DiskContext, counts: bool) {
         let Some(pass) = &mut self.pass else { return };
         if std::mem::take(&mut pass.repeats) || pass.rounds == 0 {
-            self.superblocks.begin(shared);
-            shared.retry_unwritable();
+            self.superblocks.begin(context);
+            context.retry_unwritable();
         }
         (pass.rounds, pass.corrupt_in_round) = (pass.rounds + u32::from(counts), 0);
         // The checkpoint that the last round has asked for must be there first, or this one would find the same.
-        pass.step = ScrubStep::Settling(Ending::new(shared.now));
+        pass.step = ScrubStep::Settling(Ending::new(context.now));
     }
 
-    fn go_on_if_durable(&mut self, shared: &mut Shared, stopped: u64) {
+    fn go_on_if_durable(&mut self, context: &mut DiskContext, stopped: u64) {
         let Some(pass) = &mut self.pass else { return };
         let (ScrubStep::Settling(ending) | ScrubStep::Ending(ending)) = &mut pass.step else {
             return;
         };
         let Some(is_repaired) = ending
-            .outcome(shared, stopped == 0)
+            .outcome(context, stopped == 0)
             .filter(|_| !self.superblocks.is_busy())
         else {
-            pass.next = shared.now.after(POLL_AFTER);
+            pass.next = context.now.after(POLL_AFTER);
             return;
         };
         if pass.scope == Scope::BeforeStop {
-            (pass.unused, pass.step) = (Some(UnusedScrub::from_end_of_log(shared)), ScrubStep::Ready);
-            self.before_stop = Some(LogPosition::of(shared));
+            (pass.unused, pass.step) = (Some(UnusedScrub::from_end_of_log(context)), ScrubStep::Ready);
+            self.before_stop = Some(LogPosition::of(context));
         } else if matches!(pass.step, ScrubStep::Settling(_)) {
             if pass.scans_surface {
-                shared.mark_suspects();
+                context.mark_suspects();
             }
-            (pass.structures, pass.step) = (Some(Structures::new(shared)), ScrubStep::Ready);
+            (pass.structures, pass.step) = (Some(Structures::new(context)), ScrubStep::Ready);
         } else if is_repaired && pass.scope == Scope::Disk {
-            (pass.unused, pass.step) = (Some(UnusedScrub::new(shared)), ScrubStep::Ready);
+            (pass.unused, pass.step) = (Some(UnusedScrub::new(context)), ScrubStep::Ready);
         } else {
-            self.end(shared, Fitness::NotReplaced, stopped);
+            self.end(context, Fitness::NotReplaced, stopped);
         }
     }
 
-    fn end(&mut self, shared: &mut Shared, fitness: Fitness, stopped: u64) {
+    fn end(&mut self, context: &mut DiskContext, fitness: Fitness, stopped: u64) {
         let Some(pass) = self.pass.take().filter(|pass| pass.scope == Scope::Disk) else {
             return;
         };
-        if pass.overflows_before == shared.repairs.lost.overflows() {
-            shared.repairs.lost.complete();
+        if pass.overflows_before == context.repairs.lost.overflows() {
+            context.repairs.lost.complete();
         }
-        let mut report: ScrubReport = pass.report(shared);
+        let mut report: ScrubReport = pass.report(context);
         // A block may have been repaired since the pass met it, such as from another local version.
-        let unlisted: u64 = pass.lost_blocks.saturating_sub(shared.repairs.lost.blocks());
+        let unlisted: u64 = pass.lost_blocks.saturating_sub(context.repairs.lost.blocks());
         report.damage.unrepairable -= unlisted.min(report.damage.repaired);
         let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
         let is_unreadable: bool = matches!(fitness, Fitness::Unreadable | Fitness::NotRewritten);
         let unreadable: u64 = u64::from(is_unreadable && pass.corrupt_in_round == 0);
-        let unrepaired: u64 = (pass.corrupt_structures - repaired).max(shared.damaged_frame.is_some().into());
-        let unwritable: u64 = shared.repairs.unwritable_blocks();
+        let unrepaired: u64 = (pass.corrupt_structures - repaired).max(context.damaged_frame.is_some().into());
+        let unwritable: u64 = context.repairs.unwritable_blocks();
         let superblocks: DamageCounts = self.superblocks.damage;
         report.damage.found += superblocks.found + unreadable + stopped;
         report.damage.repaired += superblocks.repaired + repaired;
         report.damage.unrepairable += superblocks.unrepairable + unrepaired + unreadable + stopped + unwritable;
         report.damage.found += pass.bad_segments;
         report.damage.repaired += pass.bad_segments.saturating_sub(report.damage.unrepairable);
-        let disk = shared.config.disk;
+        let disk = context.config.disk;
         tracing::info!(
             %disk, blocks = report.blocks, found = report.damage.found, repaired = report.damage.repaired,
             unrepairable = report.damage.unrepairable, took = ?report.took, "scrubbed"
         );
-        self.last = Some((report, shared.now));
+        self.last = Some((report, context.now));
         let has_failed: Option<bool> = match fitness {
             // The drive has no spare sectors, so the next bad one may be under the log.
             _ if unwritable > 0 => Some(true),
@@ -390,8 +390,8 @@ impl Scrub {
             Fitness::Unreadable => Some(true),
             Fitness::NotReplaced | Fitness::NotRewritten => None,
         };
-        self.superblocks.conclude(shared, has_failed);
-        shared.report(Report::Scrubbed {
+        self.superblocks.conclude(context, has_failed);
+        context.report(Report::Scrubbed {
             blocks: 0,
             is_over: true,
         });
@@ -400,7 +400,7 @@ impl Scrub {
     /// A read has come from the disk. That of another pass is ignored.
     pub(crate) fn read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &mut BTreeMap<GroupId, Group>,
         serial: u64,
         result: &Result<Bytes, DiskFault>,
@@ -408,15 +408,15 @@ impl Scrub {
         let Some(pass) = self.pass.as_mut() else { return };
         if matches!(pass.step, ScrubStep::ReadingStructures) && serial == self.serial {
             pass.step = ScrubStep::Ready;
-            pass.yield_to_clients(shared);
+            pass.yield_to_clients(context);
             let is_corrupt: bool = pass
                 .structures
                 .as_mut()
-                .is_some_and(|own| own.read(shared, groups, result));
+                .is_some_and(|own| own.read(context, groups, result));
             pass.corrupt_in_round += u64::from(is_corrupt);
             pass.corrupt_structures = pass.corrupt_structures.max(pass.corrupt_in_round);
-            pass.unused.iter_mut().for_each(|own| own.read(shared, result));
-            pass.blocks += pass.surface.as_mut().map_or(0, |own| own.read(shared, result));
+            pass.unused.iter_mut().for_each(|own| own.read(context, result));
+            pass.blocks += pass.surface.as_mut().map_or(0, |own| own.read(context, result));
             return;
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {
@@ -427,22 +427,22 @@ impl Scrub {
             return;
         };
         *found = match result {
-            Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(shared.seeded, ScrubUnchecked) => {
-                if shared.repairs.lost.has(stretch.group) {
-                    shared.note_intact(&stretch.loss(None));
+            Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(context.seeded, ScrubUnchecked) => {
+                if context.repairs.lost.has(stretch.group) {
+                    context.note_intact(&stretch.loss(None));
                 }
                 Found::Whole
             }
             result => Found::Damaged(result.as_ref().ok().cloned()),
         };
         if !batch.stretches.iter().any(|(_, found)| matches!(found, Found::Nothing)) {
-            pass.yield_to_clients(shared);
-            self.go_on(shared, groups);
+            pass.yield_to_clients(context);
+            self.go_on(context, groups);
         }
     }
 
     /// Passes over what is whole, up to the first stretch that is not.
-    fn go_on(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) {
+    fn go_on(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) {
         let Some(pass) = &mut self.pass else { return };
         let (ScrubStep::Reading(mut batch) | ScrubStep::Repairing(mut batch)) =
             std::mem::replace(&mut pass.step, ScrubStep::Ready)
@@ -456,7 +456,7 @@ impl Scrub {
         }
         let blocks = pass.blocks - before;
         if blocks > 0 && pass.scope == Scope::Disk {
-            shared.report(Report::Scrubbed { blocks, is_over: false });
+            context.report(Report::Scrubbed { blocks, is_over: false });
         }
         let Some((stretch, found)) = batch.stretches.front_mut() else {
             return;
@@ -471,13 +471,13 @@ impl Scrub {
         self.serial += 1;
         let (serial, is_verifying): (u64, bool) = (self.serial, pass.scope != Scope::Disk);
         pass.step = ScrubStep::Repairing(batch);
-        group.find_lost(shared, &loss, Consumer::Scrub { serial, is_verifying });
+        group.find_lost(context, &loss, Consumer::Scrub { serial, is_verifying });
     }
 
     /// A repair has ended. What is lost is counted and passed over; what could not be found yet is read again.
     pub(crate) fn repaired(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &BTreeMap<GroupId, Group>,
         serial: u64,
         outcome: &RepairOutcome,
@@ -492,7 +492,7 @@ impl Scrub {
         match outcome {
             RepairOutcome::Unanswered => {
                 pass.step = ScrubStep::Ready;
-                pass.next = shared.now.after(AGAIN_AFTER);
+                pass.next = context.now.after(AGAIN_AFTER);
                 return;
             }
             RepairOutcome::Lost { count, .. } => match visible.map(|own| own.source) {
@@ -505,7 +505,7 @@ impl Scrub {
         if let Some((_, found)) = batch.stretches.front_mut() {
             *found = Found::Whole;
         }
-        self.go_on(shared, groups);
+        self.go_on(context, groups);
     }
 
     /// The group is gone from this disk.
@@ -518,10 +518,10 @@ impl Scrub {
         }
     }
 
-    pub(crate) fn status(&self, shared: &Shared) -> ScrubStatus {
-        let now = shared.now;
+    pub(crate) fn status(&self, context: &DiskContext) -> ScrubStatus {
+        let now = context.now;
         ScrubStatus {
-            running: self.pass.as_ref().map(|pass| pass.report(shared)),
+            running: self.pass.as_ref().map(|pass| pass.report(context)),
             bytes_per_s: self
                 .pass
                 .as_ref()

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::table::PagePlace;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::pager::PageRead;
 use crate::event::{DiskFault, ReadRange};
 use crate::group::Group;
@@ -48,8 +48,8 @@ pub(super) struct PageScrub {
 }
 
 impl PageScrub {
-    pub(super) fn new(shared: &Shared) -> Self {
-        let has_pages: bool = shared.checkpointed.generation() > 0 && !mutated!(shared.seeded, ScrubSkipsPages);
+    pub(super) fn new(context: &DiskContext) -> Self {
+        let has_pages: bool = context.checkpointed.generation() > 0 && !mutated!(context.seeded, ScrubSkipsPages);
         Self {
             from: has_pages.then_some((GroupId(0), LeafId::FIRST)),
             reading: Vec::new(),
@@ -63,13 +63,13 @@ impl PageScrub {
     }
 
     /// What to read next; `None` if this step has found nothing.
-    pub(super) fn next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
+    pub(super) fn next(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
         self.reading = Vec::from_iter(self.suspects.pop());
         self.is_rereading = !self.reading.is_empty();
         if !self.is_rereading && self.from.is_some() {
             self.gather(groups);
-            if self.from.is_none() && shared.pager.changed_leaves() > 0 {
-                shared.checkpointed.request();
+            if self.from.is_none() && context.pager.changed_leaves() > 0 {
+                context.checkpointed.request();
             }
         }
         let offset: u64 = self.reading.first()?.read().range().offset;
@@ -108,7 +108,7 @@ impl PageScrub {
     /// Returns whether a page is corrupt, and is going to be replaced.
     pub(super) fn read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &mut BTreeMap<GroupId, Group>,
         result: &Result<Bytes, DiskFault>,
     ) -> bool {
@@ -125,13 +125,13 @@ impl PageScrub {
             };
             // It has changed since, or was evicted.
             if map.cached(page.leaf) != Some(page.place) {
-                shared.checkpointed.request();
+                context.checkpointed.request();
             } else if self.is_rereading {
                 let offset: u64 = page.read().range().offset;
-                tracing::warn!(disk = %shared.config.disk, group = %page.group, offset, "a page of a block map is corrupt: rewriting it from memory");
+                tracing::warn!(disk = %context.config.disk, group = %page.group, offset, "a page of a block map is corrupt: rewriting it from memory");
                 map.replace_page(page.leaf);
-                shared.pager.weigh(map);
-                shared.checkpointed.request();
+                context.pager.weigh(map);
+                context.checkpointed.request();
                 return true;
             } else {
                 self.suspects.push(*page);

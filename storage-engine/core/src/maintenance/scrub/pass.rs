@@ -12,7 +12,7 @@ use super::stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 use super::structures::Structures;
 use super::surface::SurfaceScan;
 use super::unused::UnusedScrub;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DamageCounts, ScrubReport};
 use crate::group::Group;
 use crate::mutation::mutated;
@@ -112,9 +112,9 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(shared: &Shared, origin: ScrubPlace, bytes_per_s: u64, scope: Scope) -> Self {
+    pub(super) fn new(context: &DiskContext, origin: ScrubPlace, bytes_per_s: u64, scope: Scope) -> Self {
         Self {
-            began: shared.now,
+            began: context.now,
             bytes_per_s,
             scope,
             is_requested: false,
@@ -130,15 +130,15 @@ impl Pass {
             has_wrapped: false,
             blocks: 0,
             blocks_expected: 0,
-            damage_before: shared.repairs.totals(),
-            overflows_before: shared.repairs.lost.overflows(),
+            damage_before: context.repairs.totals(),
+            overflows_before: context.repairs.lost.overflows(),
             lost_blocks: 0,
             lost_in_log: 0,
             corrupt_structures: 0,
             corrupt_in_round: 0,
             step: ScrubStep::Ready,
-            next: shared.now,
-            read_at: shared.now,
+            next: context.now,
+            read_at: context.now,
             stretches_max: STRETCHES_MAX,
         }
     }
@@ -189,13 +189,13 @@ impl Pass {
     }
 
     /// The last reads have ended. A rebuild may wait for a verification, so that does not yield.
-    pub(super) fn yield_to_clients(&mut self, shared: &Shared) {
-        let took: Duration = shared.now.since(self.read_at);
-        let has_clients: bool = shared.throttle.has_clients(shared.now)
+    pub(super) fn yield_to_clients(&mut self, context: &DiskContext) {
+        let took: Duration = context.now.since(self.read_at);
+        let has_clients: bool = context.throttle.has_clients(context.now)
             && self.scope == Scope::Disk
-            && !mutated!(shared.seeded, ScrubIgnoresClients);
+            && !mutated!(context.seeded, ScrubIgnoresClients);
         if has_clients {
-            self.next = self.next.max(shared.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));
+            self.next = self.next.max(context.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));
         }
         self.stretches_max = if has_clients && took > BATCH_TIME {
             self.stretches_max.div_ceil(2)
@@ -210,8 +210,8 @@ impl Pass {
     }
 
     /// Its counts so far, without repairs of structures.
-    pub(super) fn report(&self, shared: &Shared) -> ScrubReport {
-        let (before, now): (DamageCounts, DamageCounts) = (self.damage_before, shared.repairs.totals());
+    pub(super) fn report(&self, context: &DiskContext) -> ScrubReport {
+        let (before, now): (DamageCounts, DamageCounts) = (self.damage_before, context.repairs.totals());
         ScrubReport {
             blocks: self.blocks,
             damage: DamageCounts {
@@ -219,7 +219,7 @@ impl Pass {
                 repaired: now.repaired - before.repaired,
                 unrepairable: self.lost_blocks + self.lost_in_log,
             },
-            took: shared.now.since(self.began),
+            took: context.now.since(self.began),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::Scrub;
 use super::pass::{Pass, Scope};
 use super::stretch::ScrubPlace;
 use super::unused::UnusedScrub;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 
 /// How long the pass before a stop may go on once all connections are closed, and the same on a drive that has shown a bad sector.
 const WIND_DOWN: Duration = Duration::from_secs(1);
@@ -26,39 +26,39 @@ pub(super) struct LogPosition {
 }
 
 impl LogPosition {
-    pub(super) const fn of(shared: &Shared) -> Self {
+    pub(super) const fn of(context: &DiskContext) -> Self {
         Self {
-            segments_begun: shared.log.segments_begun(),
-            checkpoint: shared.checkpointed.generation(),
+            segments_begun: context.log.segments_begun(),
+            checkpoint: context.checkpointed.generation(),
         }
     }
 }
 
 impl Scrub {
-    pub(super) fn begin_before_stop(&mut self, shared: &Shared) {
+    pub(super) fn begin_before_stop(&mut self, context: &DiskContext) {
         let nowhere: ScrubPlace = ScrubPlace::in_volume(GroupId(0), Lba(0));
         let short: &mut Pass = self
             .pass
-            .insert(Pass::new(shared, nowhere, u64::MAX, Scope::BeforeStop));
-        (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(shared)));
-        self.before_stop = Some(LogPosition::of(shared));
+            .insert(Pass::new(context, nowhere, u64::MAX, Scope::BeforeStop));
+        (short.rounds, short.unused) = (1, Some(UnusedScrub::from_end_of_log(context)));
+        self.before_stop = Some(LogPosition::of(context));
     }
 
     /// Nothing adds to the log any more. Returns whether the engine can stop: the pass before the stop is repeated until it has read what
     /// a start searches now, or its time is up. Clients wait for the restart meanwhile.
-    pub(crate) fn wind_down(&mut self, shared: &Shared) -> bool {
+    pub(crate) fn wind_down(&mut self, context: &DiskContext) -> bool {
         let is_first_call: bool = self.winding_down_since.is_none();
-        let waited: Duration = shared.now.since(*self.winding_down_since.get_or_insert(shared.now));
+        let waited: Duration = context.now.since(*self.winding_down_since.get_or_insert(context.now));
         let Some(position) = self.before_stop else {
             return true;
         };
         let is_reading: bool = self.pass.as_ref().is_some_and(|pass| pass.scope == Scope::BeforeStop);
         let (has_moved, is_moving): (bool, bool) =
-            (position != LogPosition::of(shared), shared.checkpointed.is_writing());
+            (position != LogPosition::of(context), context.checkpointed.is_writing());
         if !is_reading && !has_moved && !is_moving {
             return true;
         }
-        let is_late: bool = match shared.repairs.is_surface_owed {
+        let is_late: bool = match context.repairs.is_surface_owed {
             true => waited > WIND_DOWN_WITH_BAD_SECTORS,
             // It has had its time, unless the log has moved.
             false => waited > WIND_DOWN || (is_first_call && !has_moved && !is_moving),
@@ -66,7 +66,7 @@ impl Scrub {
         if is_late {
             tracing::info!("a disk stops before it has read all that its next start searches");
         } else if has_moved && !is_moving && (is_first_call || !is_reading) {
-            self.begin_before_stop(shared);
+            self.begin_before_stop(context);
         }
         is_late
     }

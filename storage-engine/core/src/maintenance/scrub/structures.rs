@@ -9,7 +9,7 @@ use super::anchors::AnchorScrub;
 use super::chunks::ChunkScrub;
 use super::headers::HeaderScrub;
 use super::pages::PageScrub;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 use crate::group::Group;
 
@@ -32,23 +32,23 @@ pub(super) struct Structures {
 }
 
 impl Structures {
-    pub(super) fn new(shared: &Shared) -> Self {
+    pub(super) fn new(context: &DiskContext) -> Self {
         Self {
-            headers: HeaderScrub::new(shared),
-            chunks: ChunkScrub::new(shared),
+            headers: HeaderScrub::new(context),
+            chunks: ChunkScrub::new(context),
             anchors: AnchorScrub::default(),
-            pages: PageScrub::new(shared),
+            pages: PageScrub::new(context),
             part: Part::Headers,
         }
     }
 
     /// What to read next. With `None`, either [`Self::is_done`] or the next step goes on.
-    pub(super) fn next(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
+    pub(super) fn next(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
         let (part, range): (Part, ReadRange) = None
-            .or_else(|| Some((Part::Headers, self.headers.next(shared)?)))
-            .or_else(|| Some((Part::Chunks, self.chunks.next(shared)?)))
-            .or_else(|| Some((Part::Anchors, self.anchors.next(shared)?)))
-            .or_else(|| Some((Part::Pages, self.pages.next(shared, groups)?)))?;
+            .or_else(|| Some((Part::Headers, self.headers.next(context)?)))
+            .or_else(|| Some((Part::Chunks, self.chunks.next(context)?)))
+            .or_else(|| Some((Part::Anchors, self.anchors.next(context)?)))
+            .or_else(|| Some((Part::Pages, self.pages.next(context, groups)?)))?;
         self.part = part;
         Some(range)
     }
@@ -60,15 +60,15 @@ impl Structures {
     /// Returns whether something is corrupt.
     pub(super) fn read(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         groups: &mut BTreeMap<GroupId, Group>,
         result: &Result<Bytes, DiskFault>,
     ) -> bool {
         match self.part {
-            Part::Headers => self.headers.read(shared, result),
-            Part::Chunks => self.chunks.read(shared, result),
-            Part::Anchors => self.anchors.read(shared, result),
-            Part::Pages => self.pages.read(shared, groups, result),
+            Part::Headers => self.headers.read(context, result),
+            Part::Chunks => self.chunks.read(context, result),
+            Part::Anchors => self.anchors.read(context, result),
+            Part::Pages => self.pages.read(context, groups, result),
         }
     }
 }

@@ -12,7 +12,7 @@ use cairn_api::units::BLOCK_SIZE;
 use cairn_format::superblock::{Superblock, second_copy_offset};
 
 use crate::disk::repair::{REWRITE_PAUSE, REWRITES_MAX};
-use crate::disk::{ReadPurpose, Shared};
+use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DamageCounts, DiskFault, Effect, IoId, Report};
 use crate::time::Timestamp;
 
@@ -66,31 +66,31 @@ impl SuperblockScrub {
         self.superblock = Some(superblock);
     }
 
-    pub(crate) fn tick(&mut self, shared: &mut Shared) {
-        if shared.now >= self.due {
-            self.begin(shared);
+    pub(crate) fn tick(&mut self, context: &mut DiskContext) {
+        if context.now >= self.due {
+            self.begin(context);
         }
-        if self.resumes.take_if(|at| shared.now >= *at).is_some() {
-            self.rewrite(shared);
+        if self.resumes.take_if(|at| context.now >= *at).is_some() {
+            self.rewrite(context);
         }
     }
 
     /// Reports the disk's fitness for a start, with what a pass has found out about the other structures.
-    pub(super) fn conclude(&mut self, shared: &mut Shared, has_pass_failed: Option<bool>) {
+    pub(super) fn conclude(&mut self, context: &mut DiskContext, has_pass_failed: Option<bool>) {
         self.has_pass_failed = has_pass_failed.unwrap_or(self.has_pass_failed);
-        shared.report(Report::Startable(!self.has_failed && !self.has_pass_failed));
+        context.report(Report::Startable(!self.has_failed && !self.has_pass_failed));
     }
 
-    pub(super) fn begin(&mut self, shared: &mut Shared) {
-        self.due = shared.now.after(EVERY);
+    pub(super) fn begin(&mut self, context: &mut DiskContext) {
+        self.due = context.now.after(EVERY);
         if let Some(own) = self.superblock.filter(|_| !self.is_busy()) {
             self.left = vec![second_copy_offset(own.device_size), 0];
             self.has_failed = false;
-            shared.read(0, BLOCK_SIZE, ReadPurpose::Superblock);
+            context.read(0, BLOCK_SIZE, ReadPurpose::Superblock);
         }
     }
 
-    pub(crate) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
+    pub(crate) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) {
         let Some((own, &offset)) = self.superblock.zip(self.left.last()) else {
             return;
         };
@@ -98,7 +98,7 @@ impl SuperblockScrub {
         let was_rewritten: bool = self.writes > 0;
         if found == Some(own) {
             self.damage.repaired += u64::from(was_rewritten);
-            return self.go_on(shared);
+            return self.go_on(context);
         }
         self.damage.found += u64::from(!was_rewritten);
         let is_foreign: bool = found.is_some_and(|other| other.disk != own.disk || other.generation > own.generation);
@@ -111,41 +111,41 @@ impl SuperblockScrub {
             tracing::error!(disk = %own.disk, offset, why, "a copy of the superblock cannot be repaired: replace the disk before its engine restarts");
             self.damage.unrepairable += 1;
             self.has_failed = true;
-            return self.go_on(shared);
+            return self.go_on(context);
         }
         if was_rewritten {
-            self.resumes = Some(shared.now.after(REWRITE_PAUSE));
+            self.resumes = Some(context.now.after(REWRITE_PAUSE));
         } else {
             tracing::warn!(disk = %own.disk, offset, "a copy of the superblock is corrupt: rewriting it");
-            self.rewrite(shared);
+            self.rewrite(context);
         }
     }
 
-    fn rewrite(&mut self, shared: &mut Shared) {
+    fn rewrite(&mut self, context: &mut DiskContext) {
         let Some((own, &offset)) = self.superblock.zip(self.left.last()) else {
             return;
         };
         self.writes += 1;
-        let (io, buffers): (IoId, Vec<Bytes>) = (shared.io.next(), vec![own.encode()]);
-        shared.effects.push(Effect::Write { io, offset, buffers });
+        let (io, buffers): (IoId, Vec<Bytes>) = (context.io.next(), vec![own.encode()]);
+        context.effects.push(Effect::Write { io, offset, buffers });
         self.write = Some(io);
     }
 
     /// A write has ended well, which may be of a superblock.
-    pub(crate) fn written(&mut self, shared: &mut Shared, io: IoId) {
+    pub(crate) fn written(&mut self, context: &mut DiskContext, io: IoId) {
         if self.write.take_if(|own| *own == io).is_some()
             && let Some(offset) = self.left.last()
         {
-            shared.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock);
+            context.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock);
         }
     }
 
-    fn go_on(&mut self, shared: &mut Shared) {
+    fn go_on(&mut self, context: &mut DiskContext) {
         self.left.pop();
         self.writes = 0;
         match self.left.last() {
-            Some(offset) => shared.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock),
-            None => self.conclude(shared, None),
+            Some(offset) => context.read(*offset, BLOCK_SIZE, ReadPurpose::Superblock),
+            None => self.conclude(context, None),
         }
     }
 }

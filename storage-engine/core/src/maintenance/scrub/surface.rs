@@ -18,7 +18,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 
 use super::unused::retire_if_free;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 use crate::time::Timestamp;
 
@@ -54,23 +54,23 @@ pub(super) struct SurfaceScan {
 
 impl SurfaceScan {
     /// What it reads in all.
-    pub(super) fn blocks(shared: &Shared) -> u64 {
-        u64::from(shared.segments.count()) * shared.config.geometry.segment_blocks()
+    pub(super) fn blocks(context: &DiskContext) -> u64 {
+        u64::from(context.segments.count()) * context.config.geometry.segment_blocks()
     }
 
-    fn left(&self, shared: &Shared) -> Range<u64> {
-        let blocks: Range<u64> = shared.segments.blocks_of(self.segment);
+    fn left(&self, context: &DiskContext) -> Range<u64> {
+        let blocks: Range<u64> = context.segments.blocks_of(self.segment);
         blocks.start + self.done..blocks.end
     }
 
     /// Only one segment is out of use at a time.
-    pub(super) fn is_waiting(&self, shared: &Shared) -> bool {
-        shared.now < self.resumes || shared.is_clearing()
+    pub(super) fn is_waiting(&self, context: &DiskContext) -> bool {
+        context.now < self.resumes || context.is_clearing()
     }
 
     /// What to read next; `None` when all was read.
-    pub(super) fn next(&self, shared: &Shared) -> Option<ReadRange> {
-        let left: Range<u64> = (self.segment < shared.segments.count()).then(|| self.left(shared))?;
+    pub(super) fn next(&self, context: &DiskContext) -> Option<ReadRange> {
+        let left: Range<u64> = (self.segment < context.segments.count()).then(|| self.left(context))?;
         let (offset, blocks): (u64, u32) = match self.step {
             Step::Piece => {
                 let all: u32 = u32::try_from(left.end - left.start).unwrap_or(u32::MAX);
@@ -78,7 +78,7 @@ impl SurfaceScan {
             }
             Step::Block | Step::BlockAgain => (left.start * BLOCK_BYTES, 1),
             Step::Control(number) => {
-                let last_written = || shared.log.end().map_or(ANCHOR_OFFSETS[0], |end| end - BLOCK_BYTES);
+                let last_written = || context.log.end().map_or(ANCHOR_OFFSETS[0], |end| end - BLOCK_BYTES);
                 (ANCHOR_OFFSETS.get(number).copied().unwrap_or_else(last_written), 1)
             }
         };
@@ -87,13 +87,13 @@ impl SurfaceScan {
     }
 
     /// Returns how many blocks the scan has advanced.
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) -> u64 {
-        let left: Range<u64> = self.left(shared);
+    pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) -> u64 {
+        let left: Range<u64> = self.left(context);
         let piece: u64 = (left.end - left.start).min(READ_BLOCKS.into());
         let fault: Option<&DiskFault> = result.as_ref().err().filter(|fault| matches!(fault, DiskFault::Os(_)));
         self.step = match (self.step, fault) {
-            (Step::Piece, None) => return self.advance(shared, piece),
-            (Step::Block | Step::BlockAgain, None) => return self.advance(shared, 1),
+            (Step::Piece, None) => return self.advance(context, piece),
+            (Step::Block | Step::BlockAgain, None) => return self.advance(context, 1),
             (Step::Piece, Some(_)) => {
                 self.careful_to = self.done + piece;
                 Step::Block
@@ -102,24 +102,24 @@ impl SurfaceScan {
             (Step::Control(_), None) => Step::BlockAgain,
             (Step::Control(number), Some(_)) if number + 1 < CONTROLS => Step::Control(number + 1),
             (Step::Control(_), Some(_)) => {
-                self.resumes = shared.now.after(OUTAGE_PAUSE);
+                self.resumes = context.now.after(OUTAGE_PAUSE);
                 Step::Piece
             }
             (Step::BlockAgain, Some(fault)) => {
-                let (disk, offset) = (shared.config.disk, left.start * BLOCK_BYTES);
+                let (disk, offset) = (context.config.disk, left.start * BLOCK_BYTES);
                 tracing::warn!(%disk, offset, %fault, "a segment has a bad sector: it is overwritten before its next use");
-                shared.note_bad_sector(left.start);
-                retire_if_free(shared, self.segment);
+                context.note_bad_sector(left.start);
+                retire_if_free(context, self.segment);
                 self.suspects.push(self.segment);
-                return self.advance(shared, left.end - left.start);
+                return self.advance(context, left.end - left.start);
             }
         };
         0
     }
 
-    fn advance(&mut self, shared: &Shared, blocks: u64) -> u64 {
+    fn advance(&mut self, context: &DiskContext, blocks: u64) -> u64 {
         self.done += blocks;
-        if self.left(shared).is_empty() {
+        if self.left(context).is_empty() {
             (self.segment, self.done, self.careful_to) = (self.segment + 1, 0, 0);
         }
         self.step = if self.done < self.careful_to {
@@ -131,11 +131,11 @@ impl SurfaceScan {
     }
 
     /// Takes the suspects out of the free segments and out of the log. Returns how many there were.
-    pub(super) fn end(self, shared: &mut Shared) -> u64 {
+    pub(super) fn end(self, context: &mut DiskContext) -> u64 {
         for &segment in &self.suspects {
-            if shared.is_suspect(segment) {
-                retire_if_free(shared, segment);
-                shared.header_damaged(shared.config.geometry.segment_offset(segment));
+            if context.is_suspect(segment) {
+                retire_if_free(context, segment);
+                context.header_damaged(context.config.geometry.segment_offset(segment));
             }
         }
         self.suspects.len() as u64

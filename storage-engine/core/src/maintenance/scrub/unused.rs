@@ -24,7 +24,7 @@ use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::superblock::Geometry;
 
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::segments::Role;
 use crate::event::{DiskFault, IoId, ReadRange};
 use crate::log::recovery::{LogRead, LogStart, READ_BYTES_MAX, RecoveredRecord, Recovery, RecoverySink};
@@ -65,12 +65,12 @@ pub(super) struct UnusedScrub {
 }
 
 impl UnusedScrub {
-    pub(super) fn new(shared: &Shared) -> Self {
-        let geometry: Geometry = shared.config.geometry;
-        let origin = shared.checkpointed.origin.as_ref();
+    pub(super) fn new(context: &DiskContext) -> Self {
+        let geometry: Geometry = context.config.geometry;
+        let origin = context.checkpointed.origin.as_ref();
         let start: LogStart = origin.map(|own| own.start(geometry.segment_count)).unwrap_or_default();
         let mut scrub: Self = Self {
-            recovery: Box::new(Recovery::new(shared.config.disk, geometry, start)),
+            recovery: Box::new(Recovery::new(context.config.disk, geometry, start)),
             last_io: 0,
             reads: VecDeque::new(),
             probed: BTreeSet::new(),
@@ -80,29 +80,29 @@ impl UnusedScrub {
             is_hurried: false,
             in_log: Vec::new(),
         };
-        if mutated!(shared.seeded, ScrubSkipsUnused) {
+        if mutated!(context.seeded, ScrubSkipsUnused) {
             return scrub;
         }
         scrub.drive(|recovery, mut ids, out| recovery.start(&mut ids, out));
         // The recovery searches the next free segment. The second takes its place if the log moves on.
-        let second: Option<u32> = shared.log.free_segments_in_order().nth(1);
+        let second: Option<u32> = context.log.free_segments_in_order().nth(1);
         let begins = second.map(|segment| geometry.segment_offset(segment));
         scrub
             .reads
-            .extend(begins.into_iter().flat_map(|offset| rest_of_segment(shared, offset)));
+            .extend(begins.into_iter().flat_map(|offset| rest_of_segment(context, offset)));
         scrub
     }
 
     /// The same, but what has most likely changed since the last pass comes first: the time may not be enough for all.
-    pub(super) fn from_end_of_log(shared: &Shared) -> Self {
-        let mut scrub: Self = Self::new(shared);
-        let next = shared.log.free_segments_in_order().take(1);
-        let begins = shared
+    pub(super) fn from_end_of_log(context: &DiskContext) -> Self {
+        let mut scrub: Self = Self::new(context);
+        let next = context.log.free_segments_in_order().take(1);
+        let begins = context
             .log
             .end()
             .into_iter()
-            .chain(next.map(|segment| shared.config.geometry.segment_offset(segment)));
-        let first = begins.flat_map(|offset| rest_of_segment(shared, offset));
+            .chain(next.map(|segment| context.config.geometry.segment_offset(segment)));
+        let first = begins.flat_map(|offset| rest_of_segment(context, offset));
         scrub.reads = first.chain(scrub.reads).collect();
         scrub.is_hurried = true;
         scrub
@@ -130,40 +130,40 @@ impl UnusedScrub {
     }
 
     /// The whole segment is going to be dealt with, and failed reads are slow: so only the recovery reads any more of it.
-    fn found(&mut self, shared: &mut Shared, offset: u64) {
-        shared.note_bad_sector(offset / BLOCK_BYTES);
-        let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
+    fn found(&mut self, context: &mut DiskContext, offset: u64) {
+        context.note_bad_sector(offset / BLOCK_BYTES);
+        let segment: u32 = context.segments.segment_of(offset / BLOCK_BYTES);
         self.bad_segments.insert(segment);
-        let blocks: Range<u64> = shared.segments.blocks_of(segment);
+        let blocks: Range<u64> = context.segments.blocks_of(segment);
         self.reads.retain(|(range, purpose)| {
             matches!(purpose, Purpose::Recovery(_)) || !blocks.contains(&(range.offset / BLOCK_BYTES))
         });
     }
 
-    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
+    pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) {
         let Some((range, purpose)) = self.reads.pop_front() else {
             return;
         };
         match (result, purpose) {
             (Ok(_) | Err(DiskFault::Short { .. }), _) => {}
             (Err(_), Purpose::Probe(1)) => self.reads.push_front((range, Purpose::Probe(2))),
-            (Err(_), Purpose::Probe(_)) if shared.log.ordinal(range.offset).is_some() => {
-                self.found(shared, range.offset);
+            (Err(_), Purpose::Probe(_)) if context.log.ordinal(range.offset).is_some() => {
+                self.found(context, range.offset);
                 self.in_log.push(range.offset);
             }
             (Err(fault), Purpose::Probe(_)) => {
-                self.found(shared, range.offset);
-                replace(shared, range.offset, fault);
-                let role: Role = shared
+                self.found(context, range.offset);
+                replace(context, range.offset, fault);
+                let role: Role = context
                     .segments
-                    .role(shared.segments.segment_of(range.offset / BLOCK_BYTES));
+                    .role(context.segments.segment_of(range.offset / BLOCK_BYTES));
                 self.is_withheld |= role == Role::Free;
                 self.has_retired |= matches!(role, Role::Dead(_));
             }
             (Err(_), _)
                 if self
                     .bad_segments
-                    .contains(&shared.segments.segment_of(range.offset / BLOCK_BYTES)) => {}
+                    .contains(&context.segments.segment_of(range.offset / BLOCK_BYTES)) => {}
             (Err(_), Purpose::Recovery(_) | Purpose::NextSegment) => {
                 let offsets = (range.offset..range.offset + u64::from(range.length)).step_by(BLOCK_SIZE as usize);
                 for offset in offsets.filter(|offset| self.probed.insert(*offset)) {
@@ -180,41 +180,41 @@ impl UnusedScrub {
             self.reads.clear();
         }
         if self.reads.is_empty() && !self.has_retired {
-            self.in_log.drain(..).for_each(|offset| shared.header_damaged(offset));
+            self.in_log.drain(..).for_each(|offset| context.header_damaged(offset));
         }
     }
 }
 
-fn rest_of_segment(shared: &Shared, from: u64) -> impl Iterator<Item = (ReadRange, Purpose)> {
-    let end: u64 = from + u64::from(shared.log.bytes_to_segment_end(from));
+fn rest_of_segment(context: &DiskContext, from: u64) -> impl Iterator<Item = (ReadRange, Purpose)> {
+    let end: u64 = from + u64::from(context.log.bytes_to_segment_end(from));
     (from..end).step_by(READ_BYTES_MAX as usize).map(|offset| {
-        let length: u32 = shared.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
+        let length: u32 = context.log.bytes_to_segment_end(offset).min(READ_BYTES_MAX);
         (ReadRange { offset, length }, Purpose::NextSegment)
     })
 }
 
 /// Sees to it that a start does not meet this unreadable block outside the log.
-fn replace(shared: &mut Shared, offset: u64, fault: &DiskFault) {
-    let segment: u32 = shared.segments.segment_of(offset / BLOCK_BYTES);
-    let is_header: bool = offset == shared.config.geometry.segment_offset(segment);
-    if retire_if_free(shared, segment) {
-        tracing::warn!(disk = %shared.config.disk, offset, %fault, "an unused block is unreadable: overwriting its segment");
-    } else if is_header && shared.segments.role(segment) != Role::Free {
-        tracing::warn!(disk = %shared.config.disk, offset, %fault, "the header of a segment is unreadable: overwriting it");
-        shared.clear_header(segment);
+fn replace(context: &mut DiskContext, offset: u64, fault: &DiskFault) {
+    let segment: u32 = context.segments.segment_of(offset / BLOCK_BYTES);
+    let is_header: bool = offset == context.config.geometry.segment_offset(segment);
+    if retire_if_free(context, segment) {
+        tracing::warn!(disk = %context.config.disk, offset, %fault, "an unused block is unreadable: overwriting its segment");
+    } else if is_header && context.segments.role(segment) != Role::Free {
+        tracing::warn!(disk = %context.config.disk, offset, %fault, "the header of a segment is unreadable: overwriting it");
+        context.clear_header(segment);
     } else {
         // The last checkpoint may list the segment as free, and have a start search it.
-        shared.checkpointed.request();
+        context.checkpointed.request();
     }
 }
 
 /// Returns whether the segment is retired. The last free ones are promised to others.
-pub(super) fn retire_if_free(shared: &mut Shared, segment: u32) -> bool {
-    if let Some(free) = shared.log.withdraw(segment, shared.ledger.reserve() + 1) {
-        shared.segments.use_for(free, Role::Free, 0);
-        shared.retire_segment(segment);
+pub(super) fn retire_if_free(context: &mut DiskContext, segment: u32) -> bool {
+    if let Some(free) = context.log.withdraw(segment, context.ledger.reserve() + 1) {
+        context.segments.use_for(free, Role::Free, 0);
+        context.retire_segment(segment);
     }
-    matches!(shared.segments.role(segment), Role::Dead(_))
+    matches!(context.segments.role(segment), Role::Dead(_))
 }
 
 const fn block_at(offset: u64) -> ReadRange {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::ids::GroupId;
 
 use super::Scrub;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::group::Group;
 use crate::time::Timestamp;
 
@@ -24,11 +24,11 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// Whether a replica is verified. If not, its pass begins or goes on.
-    pub(crate) fn ask(&mut self, shared: &Shared, group: GroupId) -> bool {
+    pub(crate) fn ask(&mut self, context: &DiskContext, group: GroupId) -> bool {
         let is_verified: bool = self.verified.contains(&group);
         if !is_verified && !self.running.contains_key(&group) && self.running.len() < RUNNING_MAX {
             self.begun += 1;
-            let scrub: Scrub = Scrub::of_replica(shared, group, self.begun.wrapping_mul(SERIALS));
+            let scrub: Scrub = Scrub::of_replica(context, group, self.begun.wrapping_mul(SERIALS));
             self.running.insert(group, scrub);
         }
         is_verified
@@ -45,11 +45,11 @@ impl Verifier {
     }
 
     #[inline]
-    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) {
+    pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) {
         if self.running.is_empty() {
             return;
         }
-        self.passes().for_each(|scrub| scrub.step(shared, groups, 0));
+        self.passes().for_each(|scrub| scrub.step(context, groups, 0));
         let ended = self.running.iter().filter(|(_, scrub)| scrub.pass.is_none());
         self.verified.extend(ended.map(|(group, _)| *group));
         self.running.retain(|_, scrub| scrub.pass.is_some());

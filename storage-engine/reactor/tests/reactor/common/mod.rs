@@ -23,7 +23,7 @@ use tempfile::TempDir;
 pub const DISK_SIZE: u64 = 40 << 20;
 
 /// How long a test waits for what must happen. Only a failing test waits it out.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory with disks in it.
 pub struct Bench {
@@ -123,11 +123,11 @@ pub fn accept_links(mut take: impl FnMut(OwnedFd, DiskId) + Send + 'static) -> S
     address
 }
 
-/// Waits until something holds, which must be within [`PATIENCE`].
+/// Waits until something holds, which must be within [`TIMEOUT`].
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let limit = Instant::now() + PATIENCE;
+    let limit = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < limit, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < limit, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

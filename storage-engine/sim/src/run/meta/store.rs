@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::LogIndex;
-use cairn_catalogue::cut::{Cut, Reader, Step};
+use cairn_catalogue::compaction::{Cut, Reader, Step};
 
 use crate::node::Node;
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_catalogue::cut::{Cut, parts};
+use cairn_catalogue::compaction::{Cut, parts};
 use cairn_core::event::{Command, GroupSpec, Member, MemberChange};
 use cairn_history::rng::Rng;
 

@@ -25,7 +25,7 @@ pub(super) const AGED: &str = "aged";
 pub(super) const CANARY: &str = "canary";
 pub(super) const CANARY_BYTES: u64 = 16 << 20;
 /// Far beyond any goal, so that a miss is measured.
-pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 /// What one leaf of a block map covers. The aged volume has whole leaves.
 const LEAF_BYTES: u64 = 2 << 20;
 
@@ -50,7 +50,7 @@ impl AgedCluster {
             progress::during("large: starting three engines", |_| bootstrap(&mut cluster, &options))?;
         progress::during("large: ageing the sparse file", |_| {
             for engine in &mut cluster.engines {
-                engine.terminate(PATIENCE)?;
+                engine.terminate(TIMEOUT)?;
             }
             let [blocks, map_bytes, victims]: [String; 3] =
                 [volume_bytes / 4096, MAP_MEMORY.1, victims].map(|number| number.to_string());
@@ -98,7 +98,7 @@ impl AgedCluster {
         self.cluster.lead_at(CANARY, 0)?;
         let before: u64 = self.term()?;
         self.engine().pause()?;
-        wait::until("a suspended leader causes an election", PATIENCE, || {
+        wait::until("a suspended leader causes an election", TIMEOUT, || {
             ensure!(self.term()? > before, "the term is still {before}");
             Ok(())
         })?;
@@ -112,7 +112,7 @@ fn bootstrap(cluster: &mut Cluster, options: &ClusterOptions) -> Result<u64> {
     cluster.start_engines()?;
     cluster.init()?;
     cluster.wait_ready()?;
-    let capacity: f64 = wait::until("the disk reports its capacity", PATIENCE, || {
+    let capacity: f64 = wait::until("the disk reports its capacity", TIMEOUT, || {
         Some(metric(&cluster.engines[0], "cairn_disk_capacity_bytes")?)
             .filter(|bytes| *bytes > 0.0)
             .context("it is 0")

@@ -13,7 +13,7 @@ use cairn_tests::{Engine, procfs, wait};
 use serde_json::{Map, Value};
 
 use super::LargeOptions;
-use super::cluster::{AGED, AgedCluster, CANARY, CANARY_BYTES, DISK_BYTES, MAP_MEMORY, PATIENCE};
+use super::cluster::{AGED, AgedCluster, CANARY, CANARY_BYTES, DISK_BYTES, MAP_MEMORY, TIMEOUT};
 use crate::bench::data::{Report, Stage};
 use crate::bench::load::{Load, Operation};
 
@@ -217,7 +217,7 @@ fn restart(engine: &mut Engine, round: u32) -> Result<f64> {
     let start: Instant = Instant::now();
     engine.kill()?;
     engine.start()?;
-    let found: Vec<u8> = wait::timed("the aged volume serves", PATIENCE, || {
+    let found: Vec<u8> = wait::timed("the aged volume serves", TIMEOUT, || {
         let mut client: Client = Client::connect(&engine.nbd_unix(), AGED)?;
         client.write(4096, &marker)?;
         client.read(0, 4096)

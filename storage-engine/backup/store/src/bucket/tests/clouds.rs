@@ -6,7 +6,7 @@ use cairn_backup_core::{Error, Result, Store};
 use tokio::runtime::Runtime;
 
 use super::{
-    Answer, Behaviour, BucketStore, Objects, PATIENCE, Provider, Request, error, keeps_a_pack, listen, place, sound,
+    Answer, Behaviour, BucketStore, Objects, Provider, Request, TIMEOUT, error, keeps_a_pack, listen, place, sound,
     spoil_first_pack,
 };
 use crate::probe;
@@ -21,7 +21,7 @@ fn with(provider: Provider, behaviour: Behaviour, test: impl FnOnce(BucketStore)
         place(provider, &format!("http://{}/{path}", listen(behaviour))),
         Runtime::new().unwrap(),
     );
-    test(BucketStore::open(bucket, key, PATIENCE, runtime.handle().clone()).unwrap());
+    test(BucketStore::open(bucket, key, TIMEOUT, runtime.handle().clone()).unwrap());
 }
 
 fn google(objects: &mut Objects, mut request: Request) -> Answer {

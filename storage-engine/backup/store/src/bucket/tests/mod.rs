@@ -20,7 +20,7 @@ use super::{Bucket, BucketStore, Credentials, Provider, checksum};
 use crate::{Unproven, probe};
 
 /// No test runs out of it.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 struct Request {
     method: String,
@@ -205,7 +205,7 @@ fn with_patience(patience: Duration, behaviour: Behaviour, test: impl FnOnce(Res
 }
 
 fn with(behaviour: Behaviour, test: impl FnOnce(BucketStore)) {
-    with_patience(PATIENCE, behaviour, |store| test(store.unwrap()));
+    with_patience(TIMEOUT, behaviour, |store| test(store.unwrap()));
 }
 
 /// More than one piece of an upload.
@@ -343,7 +343,7 @@ fn a_key_that_fits_in_no_header_is_refused() {
         Runtime::new().unwrap(),
         Credentials::find(Provider::S3, |_| Some("two\nlines".to_owned())),
     );
-    let opened: Result<BucketStore> = BucketStore::open(bucket, broken.unwrap(), PATIENCE, runtime.handle().clone());
+    let opened: Result<BucketStore> = BucketStore::open(bucket, broken.unwrap(), TIMEOUT, runtime.handle().clone());
     assert!(matches!(opened, Err(Error::Invalid(why)) if why.contains("line break")));
 }
 

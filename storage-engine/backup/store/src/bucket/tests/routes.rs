@@ -14,7 +14,7 @@ use super::super::proxy::Routes;
 use super::super::transfer::{Pulse, causes};
 use super::super::transport::Transport;
 use super::super::{Identity, identities};
-use super::{Behaviour, BucketStore, PATIENCE, Provider, error, keeps_a_pack, listen, place, sound};
+use super::{Behaviour, BucketStore, Provider, TIMEOUT, error, keeps_a_pack, listen, place, sound};
 
 /// That of `me:word`.
 const LOGIN: &str = "Basic bWU6d29yZA==";
@@ -37,7 +37,7 @@ fn a_plain_request_is_handed_to_the_proxy_with_its_host() {
         place(Provider::S3, &format!("http://{store}/bucket")),
         Runtime::new().unwrap(),
     );
-    let client = Client::new(bucket, key, through(listen(proxy)), PATIENCE).unwrap();
+    let client = Client::new(bucket, key, through(listen(proxy)), TIMEOUT).unwrap();
     keeps_a_pack(&BucketStore::over(client, runtime.handle().clone()).unwrap());
 }
 
@@ -70,7 +70,7 @@ fn tls_asks_the_proxy_for_a_tunnel_and_its_refusal_is_told() {
 fn no_token_goes_to_a_host_in_a_region_s_name_or_without_encryption() {
     let direct = || Routes::new(Matcher::builder().build());
     let (bucket, key) = place(Provider::Google, "http://store.invalid/bucket");
-    let refusal: String = Client::new(bucket, key, direct(), PATIENCE).err().unwrap().to_string();
+    let refusal: String = Client::new(bucket, key, direct(), TIMEOUT).err().unwrap().to_string();
     assert!(refusal.contains("without encryption"), "{refusal}");
     let transport: Transport = Transport::new(direct(), false).unwrap();
     let refusal: String = identities::aws(Identity::Workload, "other.invalid/", &transport)

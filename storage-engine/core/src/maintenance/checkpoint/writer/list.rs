@@ -8,10 +8,10 @@ use cairn_format::directory::DirectoryChunk;
 use cairn_format::table::{LEAF_BYTES, LeafPlace};
 
 use super::{Groups, Index, Writer};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::head::ChunkPlace;
 use crate::disk::space::segments::Role;
-use crate::maintenance::checkpoint::funds::BODY_BYTES_MAX;
+use crate::maintenance::checkpoint::reservation::BODY_BYTES_MAX;
 use crate::maintenance::checkpoint::sweep::Listing;
 use crate::maintenance::checkpoint::walk::FrozenMaps;
 use crate::map::LeafId;
@@ -21,37 +21,37 @@ use crate::mutation::mutated;
 const STEP_SEGMENTS: usize = 1 << 14;
 
 impl Writer {
-    pub(super) fn list_restated(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
+    pub(super) fn list_restated(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
         if !matches!(self.plan.listing, Listing::Slice(..)) {
             return true;
         }
-        if self.write_entries(shared, index) {
+        if self.write_entries(context, index) {
             return false;
         }
-        let mut budget: usize = shared.pager.step_leaves();
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let mut budget: usize = context.pager.step_leaves();
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let is_done: bool = self.cursor.advance(&self.table.groups, |group, from| {
             maps.get(group).visit_restated(from, &mut budget, |leaf, stored| {
                 if let Some(stored) = stored {
                     index
                         .sweep
-                        .note_listed(shared.segments.segment_of(stored.page.block), self.plan.generation);
+                        .note_listed(context.segments.segment_of(stored.page.block), self.plan.generation);
                 }
-                if stored.is_some() || !mutated!(shared.seeded, RemovalNotListed) {
+                if stored.is_some() || !mutated!(context.seeded, RemovalNotListed) {
                     self.entries.push(leaf.page_key(group), stored);
                 }
             })
         });
-        is_done || self.pause(shared)
+        is_done || self.pause(context)
     }
 
     /// Without a directory, this only learns which segments the table will refer to.
-    pub(super) fn list_slice(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
-        if self.write_entries(shared, index) {
+    pub(super) fn list_slice(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
+        if self.write_entries(context, index) {
             return false;
         }
-        let (mut budget, listing): (usize, Listing) = (shared.pager.step_leaves(), self.plan.listing);
-        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let (mut budget, listing): (usize, Listing) = (context.pager.step_leaves(), self.plan.listing);
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let is_done: bool = self.cursor.visit(
             (&self.table.groups, maps),
             self.until,
@@ -59,7 +59,7 @@ impl Writer {
             |map, key, stored| {
                 index
                     .sweep
-                    .note_listed(shared.segments.segment_of(stored.page.block), self.plan.generation);
+                    .note_listed(context.segments.segment_of(stored.page.block), self.plan.generation);
                 match listing {
                     Listing::InTable => {}
                     Listing::Slice(..) if map.is_restated(LeafId::of_page(key)) => {}
@@ -68,26 +68,26 @@ impl Writer {
             },
         );
         if !is_done {
-            return self.pause(shared);
+            return self.pause(context);
         }
         self.entries.close();
-        if self.write_entries(shared, index) {
+        if self.write_entries(context, index) {
             return false;
         }
-        self.begin_table(shared, groups, index);
+        self.begin_table(context, groups, index);
         true
     }
 
     /// Writes the next chunk of the directory. Returns whether one is complete, even if there is no place for it yet.
-    fn write_entries(&mut self, shared: &mut Shared, index: &mut Index) -> bool {
+    fn write_entries(&mut self, context: &mut DiskContext, index: &mut Index) -> bool {
         let Some(bytes) = self.entries.next_bytes() else {
             return false;
         };
-        if let Some(place) = index.place(shared, bytes)
+        if let Some(place) = index.place(context, bytes)
             && let Some((body, last)) = self.entries.pop()
         {
             let (generation, block): (u64, u64) = (self.plan.generation, place.block);
-            index.sweep.note_listed(shared.segments.segment_of(block), generation);
+            index.sweep.note_listed(context.segments.segment_of(block), generation);
             index.sweep.append(self.plan.listing, last, |until| DirectoryChunk {
                 generation,
                 block,
@@ -95,22 +95,22 @@ impl Writer {
                 crc: crc32c(&body),
                 until,
             });
-            self.write_chunk(shared, index, place, ChunkKind::Directory, &body);
+            self.write_chunk(context, index, place, ChunkKind::Directory, &body);
         }
         true
     }
 
     /// All else is durable. The table goes on in the head's segment, and in free ones.
-    fn begin_table(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) {
+    fn begin_table(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) {
         index.sweep.end(self.plan.generation);
         let is_unused = |segment: &u32| {
             !index.sweep.uses(*segment)
-                && shared.segments.live_in(*segment) == 0
+                && context.segments.live_in(*segment) == 0
                 && index.head.segment() != Some(*segment)
-                && !shared.discarded.has_pages_in(*segment)
+                && !context.discarded.has_pages_in(*segment)
         };
         self.unused
-            .extend(shared.segments.of_role(|role| role == Role::Index).filter(is_unused));
+            .extend(context.segments.of_role(|role| role == Role::Index).filter(is_unused));
         for segment in &self.unused {
             self.is_free[*segment as usize] = true;
         }
@@ -121,7 +121,7 @@ impl Writer {
         );
         self.table.freed = ranges(self.unused.union(&self.dead).copied());
         self.table.directory.clone_from(&index.sweep.directory);
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         for run in self
             .table
             .groups
@@ -129,16 +129,16 @@ impl Writer {
             .flat_map(|own| maps.get(own.group).take_released())
         {
             if let Some(counts) = &mut self.table.counts {
-                counts.live_blocks[shared.segments.segment_of(run.block) as usize] -= 1;
+                counts.live_blocks[context.segments.segment_of(run.block) as usize] -= 1;
             }
         }
         self.table.encode_head(self.unlisted, &mut self.unwritten);
         let counts_bytes: usize = self.table.counts.as_ref().map_or(0, Counts::encoded_bytes);
         if self.table.directory.is_some() {
             self.unlisted = self.table.counts.as_ref().map_or(0, |counts| counts.uses.len());
-            index.funds.table_begun(self.unwritten.len(), counts_bytes);
+            index.reservation.table_begun(self.unwritten.len(), counts_bytes);
         } else {
-            index.funds.table_begun(
+            index.reservation.table_begun(
                 self.unwritten.len() - counts_bytes,
                 counts_bytes + self.unlisted * LEAF_BYTES,
             );
@@ -149,9 +149,9 @@ impl Writer {
     ///
     /// # Panics
     /// If they are not as many as at T: such a table must not be anchored.
-    fn encode_leaves(&mut self, shared: &mut Shared, groups: &mut Groups) -> bool {
-        let (mut budget, before): (usize, usize) = (shared.pager.step_leaves(), self.unwritten.len());
-        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+    fn encode_leaves(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
+        let (mut budget, before): (usize, usize) = (context.pager.step_leaves(), self.unwritten.len());
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let is_done: bool = self
             .cursor
             .visit((&self.table.groups, maps), None, &mut budget, |_, key, stored| {
@@ -178,22 +178,22 @@ impl Writer {
         self.unlisted == 0
     }
 
-    pub(super) fn write_table(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
+    pub(super) fn write_table(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
         let is_listed: bool = self.unwritten.len() < BODY_BYTES_MAX
             && match self.plan.listing {
-                Listing::InTable => self.encode_leaves(shared, groups),
+                Listing::InTable => self.encode_leaves(context, groups),
                 Listing::Whole | Listing::Slice(..) => self.encode_segments(),
             };
         let bytes: usize = self.unwritten.len().min(BODY_BYTES_MAX);
         if bytes < BODY_BYTES_MAX && !is_listed {
-            return self.pause(shared);
+            return self.pause(context);
         }
         if bytes == 0 {
-            let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+            let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
             self.table.groups.iter().for_each(|own| maps.get(own.group).thaw());
-        } else if let Some(place) = index.place(shared, bytes) {
+        } else if let Some(place) = index.place(context, bytes) {
             let (body, block): (BytesMut, u64) = (self.unwritten.split_to(bytes), place.block);
-            self.write_chunk(shared, index, place, ChunkKind::Table, &body);
+            self.write_chunk(context, index, place, ChunkKind::Table, &body);
             self.chunks.push(ChunkPlace {
                 block,
                 blocks: chunk_blocks(bytes),

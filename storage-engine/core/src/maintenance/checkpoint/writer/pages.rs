@@ -9,8 +9,8 @@ use cairn_format::patch::PATCH_SLOT_BYTES;
 use cairn_format::table::PagePlace;
 
 use super::{Groups, Index, Writer};
-use crate::disk::Shared;
-use crate::maintenance::checkpoint::funds::BODY_BYTES_MAX;
+use crate::disk::DiskContext;
+use crate::maintenance::checkpoint::reservation::BODY_BYTES_MAX;
 use crate::maintenance::checkpoint::walk::{Cursor, FrozenMaps};
 use crate::map::{BlockMap, LeafId, Missing};
 
@@ -18,10 +18,10 @@ use crate::map::{BlockMap, LeafId, Missing};
 const PAGES_AHEAD: usize = 128;
 
 impl Writer {
-    pub(super) fn survey(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
-        let mut budget: usize = shared.pager.step_leaves().min(self.slice_left);
+    pub(super) fn survey(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
+        let mut budget: usize = context.pager.step_leaves().min(self.slice_left);
         self.slice_left -= budget;
-        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let is_at_end: bool = self
             .cursor
             .visit((&self.table.groups, maps), None, &mut budget, |_, _, stored| {
@@ -29,16 +29,16 @@ impl Writer {
                 let bytes: usize = usize::from(stored.page.bytes) + 2 * PATCH_SLOT_BYTES * stored.patch.slots().len();
                 index
                     .sweep
-                    .note_pages(shared.segments.segment_of(stored.page.block), bytes as u64);
+                    .note_pages(context.segments.segment_of(stored.page.block), bytes as u64);
             });
         if !is_at_end && self.slice_left > 0 {
-            return self.pause(shared);
+            return self.pause(context);
         }
         self.until = self.cursor.key(&self.table.groups);
         index
             .sweep
-            .advance(self.until, index.head.segment(), shared.config.geometry.segment_size);
-        let mut afford = |bytes: u64| index.funds.afford(shared, &index.head, bytes);
+            .advance(self.until, index.head.segment(), context.config.geometry.segment_size);
+        let mut afford = |bytes: u64| index.reservation.afford(context, &index.head, bytes);
         self.table
             .counts
             .take_if(|counts| !afford(counts.encoded_bytes() as u64));
@@ -49,69 +49,69 @@ impl Writer {
         true
     }
 
-    pub(super) fn select(&mut self, shared: &mut Shared, groups: &mut Groups) -> bool {
-        let (mut budget, mut found): (usize, Vec<LeafKey>) = (shared.pager.step_leaves(), Vec::new());
-        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+    pub(super) fn select(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
+        let (mut budget, mut found): (usize, Vec<LeafKey>) = (context.pager.step_leaves(), Vec::new());
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let is_done: bool = self
             .cursor
             .visit((&self.table.groups, maps), self.until, &mut budget, |_, key, stored| {
                 found.extend(
                     self.sparse
-                        .contains(&shared.segments.segment_of(stored.page.block))
+                        .contains(&context.segments.segment_of(stored.page.block))
                         .then_some(key),
                 );
             });
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         for key in found {
             maps.get(key.group).rewrite(LeafId::of_page(key));
         }
-        is_done || self.pause(shared)
+        is_done || self.pause(context)
     }
 
     /// Whether the next pending leaves are in memory. Asks for those that are not: they are clean, and leave sparse segments.
-    fn load_pending(&self, shared: &mut Shared, groups: &Groups) -> bool {
+    fn load_pending(&self, context: &mut DiskContext, groups: &Groups) -> bool {
         let (mut left, mut is_all_here, mut cursor): (usize, bool, Cursor) = (PAGES_AHEAD, true, self.cursor);
         cursor.advance(&self.table.groups, |group, from| {
-            let map: &BlockMap = groups.get(&group).filter(|_| !shared.retired.has(group))?.map();
+            let map: &BlockMap = groups.get(&group).filter(|_| !context.retired.has(group))?.map();
             let mut missing: Missing = map.pending().take(left).collect();
             left -= missing.len();
             missing.retain(|leaf| map.evicted(*leaf).is_some());
             is_all_here &= missing.is_empty();
-            shared.load(group, map, missing);
+            context.load(group, map, missing);
             (left == 0).then_some(from)
         });
         is_all_here
     }
 
-    pub(super) fn write_pages(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+    pub(super) fn write_pages(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         if self
             .cursor
             .advance(&self.table.groups, |group, _| maps.get(group).pending().next())
         {
             return true;
         }
-        if !self.load_pending(shared, groups) {
+        if !self.load_pending(context, groups) {
             return false;
         }
         // The place is taken before the pages are: what was taken from a map must be written.
-        let Some(place) = index.place(shared, BODY_BYTES_MAX) else {
+        let Some(place) = index.place(context, BODY_BYTES_MAX) else {
             return false;
         };
         let mut body: BytesMut = BytesMut::with_capacity(BODY_BYTES_MAX);
-        self.encode_pages(shared, groups, place.block, &mut body);
+        self.encode_pages(context, groups, place.block, &mut body);
         self.pages += self.in_flight.len() as u64;
         index
             .sweep
-            .note_pages(shared.segments.segment_of(place.block), body.len() as u64);
+            .note_pages(context.segments.segment_of(place.block), body.len() as u64);
         index.head.give_back(place.block + u64::from(chunk_blocks(body.len())));
-        self.write_chunk(shared, index, place, ChunkKind::Pages, &body);
+        self.write_chunk(context, index, place, ChunkKind::Pages, &body);
         false
     }
 
     /// Fills the body of the chunk at `block` with the pages of pending leaves.
-    fn encode_pages(&mut self, shared: &mut Shared, groups: &mut Groups, block: u64, body: &mut BytesMut) {
-        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+    fn encode_pages(&mut self, context: &mut DiskContext, groups: &mut Groups, block: u64, body: &mut BytesMut) {
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         let mut page: BytesMut = BytesMut::new();
         self.cursor.advance(&self.table.groups, |group, _| {
             let is_retired: bool = maps.retired.has(group);

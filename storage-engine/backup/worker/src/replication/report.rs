@@ -60,7 +60,7 @@ fn next(status: &Status, last: Option<CopyReport>, now_s: u64) -> Option<CopyRep
 
 #[cfg(test)]
 mod tests {
-    use cairn_backup_core::copy::{Phase, Settings};
+    use cairn_backup_core::replication::{Phase, Settings};
 
     use super::*;
 

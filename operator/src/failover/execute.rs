@@ -78,7 +78,9 @@ fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = S
 async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[String]) -> Vec<(String, Error)> {
     let take = async |volume: String| {
         let doing = format!("volume '{volume}' could not be detached from {name}");
-        let engines = context.certificates.engines(seen.heard.engines.clone(), FENCE_TIME_MAX);
+        let engines = context
+            .certificates
+            .engines(seen.health_report.engines.clone(), FENCE_TIME_MAX);
         let detach = async |request: DetachVolumeRequest| {
             let reply = engines.call(&doing, async move |client| client.detach_volume(request.clone()).await);
             Ok(reply.await?.into_inner().epoch)

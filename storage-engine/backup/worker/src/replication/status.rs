@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_backup_core::Result;
-use cairn_backup_core::copy::{
+use cairn_backup_core::replication::{
     DIVERGED_PREFIX, Holding, Mark, Phase, Replicator, Role, Round, Settings, Site, VolumeState,
 };
 use serde::Serialize;

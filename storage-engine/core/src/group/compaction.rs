@@ -22,7 +22,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::volume_state::VolumeState;
 
 use super::{Group, GroupLog, membership_of};
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::membership::Membership;
 use crate::mutation::mutated;
 
@@ -30,7 +30,7 @@ impl Group {
     /// Forgets the entries up to `behind`; the commands up to `complete` hold what came of them.
     pub(crate) fn cut_commands(
         &mut self,
-        shared: &mut Shared,
+        context: &mut DiskContext,
         behind: LogIndex,
         complete: LogIndex,
     ) -> Result<(), String> {
@@ -43,7 +43,7 @@ impl Group {
         if behind.get() <= self.node.store().truncated() {
             return Ok(());
         }
-        let index: u64 = behind.get() + u64::from(mutated!(shared.seeded, CutOneTooFar));
+        let index: u64 = behind.get() + u64::from(mutated!(context.seeded, CutOneTooFar));
         let Some(term) = self
             .node
             .store()
@@ -54,12 +54,12 @@ impl Group {
                 "entry {complete} of group {group} is not applied here: ask again"
             ));
         };
-        let members: Membership = self.members_at(if mutated!(shared.seeded, CutForgetsMembers) {
+        let members: Membership = self.members_at(if mutated!(context.seeded, CutForgetsMembers) {
             0
         } else {
             index
         });
-        self.uncount_kept(shared, index);
+        self.uncount_kept(context, index);
         self.node.mut_store().cut_at(VolumeState {
             index: LogIndex(index),
             term: Term(term),

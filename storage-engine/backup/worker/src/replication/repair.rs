@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use cairn_backup_core::Result;
-use cairn_backup_core::copy::{Round, Site as _};
 use cairn_backup_core::format::Manifest;
+use cairn_backup_core::replication::{Round, Site as _};
 
 use super::CopyWorker;
 use crate::repair::Repaired;

@@ -4,7 +4,7 @@ use cairn_api::control as api;
 use cairn_api::spec::VolumeSpec;
 use cairn_backup_core::backup::{Blocks, Side, Source as _};
 use cairn_backup_core::format::{BackupId, Digest, Id, Lost, Manifest, Run};
-use cairn_backup_core::{Error, Hold, Repository, Result};
+use cairn_backup_core::{Error, Pin, Repository, Result};
 
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::settings;
@@ -45,7 +45,7 @@ impl Cluster {
             key_name = live.encryption.filter(|_| is_encrypted).unwrap_or_default().key_name;
         }
         // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
-        let hold: Hold = Hold {
+        let pin: Pin = Pin {
             backup: id.clone(),
             id: Id::default(),
         };
@@ -58,7 +58,7 @@ impl Cluster {
                 restore_bytes: manifest.data_bytes(),
                 ..spec.creation(&name, &VolumeSpec::default())
             };
-            self.create_from(repository, &hold, id.to_string(), wanted)
+            self.create_from(repository, &pin, id.to_string(), wanted)
         })?;
         let found: Result<(Digest, Lost)> = self
             .fill(repository, &volume, progress)

@@ -1,4 +1,4 @@
-//! The worker of a copy in another cluster. [`cairn_backup_core::copy`] has the protocol.
+//! The worker of a copy in another cluster. [`cairn_backup_core::replication`] has the protocol.
 
 mod marks;
 mod repair;
@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-pub use cairn_backup_core::copy::{
+pub use cairn_backup_core::replication::{
     Journal, Member, Phase, Promotion, Replicator, Role, Rollback, Round, Settings, VolumeState, is_for_copy,
 };
 use cairn_backup_core::{Error, Repository, Result};
@@ -33,16 +33,16 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_secs(10);
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3600);
 
-/// Takes volumes out of whichever copy they are in. See [`cairn_backup_core::copy::release`].
+/// Takes volumes out of whichever copy they are in. See [`cairn_backup_core::replication::release`].
 pub fn release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
     volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
-    cairn_backup_core::copy::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+    cairn_backup_core::replication::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
 }
 
 /// What [`release`] would undo.
 pub fn preview_release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<Rollback>> {
     volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
-    cairn_backup_core::copy::preview_release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+    cairn_backup_core::replication::preview_release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
 }
 
 /// The snapshots of a volume that keep writes which a copy has undone, as `VOLUME@SNAPSHOT`.

@@ -9,7 +9,7 @@ use cairn_format::chunk::CHUNK_HEAD_BYTES;
 use cairn_format::page::PAGE_BYTES_MAX;
 
 use crate::capacity::LOG_SEGMENTS_MIN;
-use crate::disk::Shared;
+use crate::disk::DiskContext;
 use crate::disk::space::head::Head;
 
 /// The longest chunk: a write of this length does not delay clients noticeably.
@@ -19,7 +19,7 @@ pub(super) const BODY_BYTES_MAX: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
 const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - PAGE_BYTES_MAX) as u64;
 
 /// What checkpoints have yet to write.
-pub(super) struct Funds {
+pub(super) struct CheckpointReservation {
     /// What is left of the checkpoint in progress, at most.
     owed_bytes: u64,
     /// The last table without its leaves and counts.
@@ -28,7 +28,7 @@ pub(super) struct Funds {
     funded: Option<u64>,
 }
 
-impl Funds {
+impl CheckpointReservation {
     pub(super) const NEW: Self = Self {
         owed_bytes: 0,
         groups_bytes: 0,
@@ -36,28 +36,32 @@ impl Funds {
     };
 
     /// Brings the ledger up to date. It is called in every turn.
-    pub(super) fn set_aside(&mut self, shared: &mut Shared, head: &Head) {
-        let chunks: u64 = chunks_for(self.owed_bytes.max(shared.pager.index().bytes() + self.groups_bytes));
+    pub(super) fn set_aside(&mut self, context: &mut DiskContext, head: &Head) {
+        let chunks: u64 = chunks_for(self.owed_bytes.max(context.pager.index().bytes() + self.groups_bytes));
         if self.funded.replace(chunks) != Some(chunks) {
-            let behind_head: usize = segments_for(shared, chunks, head.left(&shared.segments));
-            shared.fund_checkpoint(behind_head, segments_for(shared, chunks, 0));
+            let behind_head: usize = segments_for(context, chunks, head.left(&context.segments));
+            context.fund_checkpoint(behind_head, segments_for(context, chunks, 0));
         }
     }
 
     /// A checkpoint begins.
-    pub(super) const fn begin(&mut self, shared: &Shared) {
-        self.owed_bytes = shared.pager.index().unwritten_bytes() + self.groups_bytes;
+    pub(super) const fn begin(&mut self, context: &DiskContext) {
+        self.owed_bytes = context.pager.index().unwritten_bytes() + self.groups_bytes;
     }
 
     /// Whether it has the space for so many bytes that it could do without. If so, that is set aside too.
-    pub(super) fn afford(&mut self, shared: &Shared, head: &Head, bytes: u64) -> bool {
+    pub(super) fn afford(&mut self, context: &DiskContext, head: &Head, bytes: u64) -> bool {
         // Payload that was admitted already may take all but the reserve, and a segment of that.
-        let free: usize = shared
+        let free: usize = context
             .log
             .free_segments_count()
-            .min(shared.ledger.reserve() - 1)
+            .min(context.ledger.reserve() - 1)
             .saturating_sub(LOG_SEGMENTS_MIN);
-        let fits: bool = segments_for(shared, chunks_for(self.owed_bytes + bytes), head.left(&shared.segments)) <= free;
+        let fits: bool = segments_for(
+            context,
+            chunks_for(self.owed_bytes + bytes),
+            head.left(&context.segments),
+        ) <= free;
         if fits {
             self.owed_bytes += bytes;
         }
@@ -82,8 +86,8 @@ const fn chunks_for(bytes: u64) -> u64 {
 }
 
 /// The segments that so many chunks take, after `left_blocks` of the one that is open.
-fn segments_for(shared: &Shared, chunks: u64, left_blocks: u64) -> usize {
-    let in_each: u64 = (shared.config.geometry.segment_blocks() - 1) / CHUNK_BLOCKS;
+fn segments_for(context: &DiskContext, chunks: u64, left_blocks: u64) -> usize {
+    let in_each: u64 = (context.config.geometry.segment_blocks() - 1) / CHUNK_BLOCKS;
     let segments: u64 = chunks
         .saturating_sub(left_blocks / CHUNK_BLOCKS)
         .div_ceil(in_each.max(1));

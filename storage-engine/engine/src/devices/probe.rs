@@ -9,13 +9,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::Device;
-use super::doubt::Sights;
-use super::judge::{DeviceCheck, Own, judge, system_partition};
+use super::claim_guard::Sights;
+use super::eligibility::{DeviceCheck, Own, judge, system_partition};
 use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
 
 /// How long a device may take to show its first blocks. One that is broken may take minutes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the look at loop devices among those of devices.
 const LOOPS: &str = "all loops";
@@ -46,7 +46,7 @@ impl Scout {
     /// All devices of this machine, as an engine sees them that has `own`.
     pub(crate) async fn look(&self, backend: Arc<dyn DiskBackend>, own: &Own) -> std::io::Result<Vec<Device>> {
         let mut sights = self.sights.lock().await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut known = sysfs::list(&self.places)?;
         sights.retain(&known.iter().map(|known| known.name.clone()).collect::<Vec<_>>());
         let loops = {
@@ -83,7 +83,7 @@ impl Scout {
             }
             let check = answer(looked, deadline).await.unwrap_or_else(|| DeviceCheck {
                 label: None,
-                problem: Some(format!("does not answer within {} s", PATIENCE.as_secs())),
+                problem: Some(format!("does not answer within {} s", TIMEOUT.as_secs())),
             });
             let is_blank = check.problem.is_none() && check.label.is_none();
             let doubt = sights.doubt(&self.places, &known, &node, is_blank, Instant::now());

@@ -34,12 +34,12 @@
 use cairn_format::entry::EntryHeader;
 
 use super::Group;
-use crate::disk::{Origin, Shared};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply, HOLD_TIME_MAX, HoldRequest, HoldStep};
 use crate::time::Timestamp;
 
 /// Writes are held back.
-pub(super) struct Hold {
+pub(super) struct WriteBarrier {
     token: u64,
     term: u64,
     until: Timestamp,
@@ -47,31 +47,35 @@ pub(super) struct Hold {
 
 impl Group {
     /// Whether writes are held back now.
-    pub(super) fn is_held(&self, shared: &Shared) -> bool {
-        let is_in_force = |hold: &Hold| hold.term == self.term() && shared.now < hold.until;
-        self.hold.as_ref().is_some_and(is_in_force)
+    pub(super) fn is_held(&self, context: &DiskContext) -> bool {
+        let is_in_force = |barrier: &WriteBarrier| barrier.term == self.term() && context.now < barrier.until;
+        self.write_barrier.as_ref().is_some_and(is_in_force)
     }
 
-    fn is_held_by(&self, shared: &Shared, token: u64) -> bool {
-        self.is_held(shared) && self.hold.as_ref().is_some_and(|hold| hold.token == token)
+    fn is_held_by(&self, context: &DiskContext, token: u64) -> bool {
+        self.is_held(context)
+            && self
+                .write_barrier
+                .as_ref()
+                .is_some_and(|barrier| barrier.token == token)
     }
 
     /// Serves a coordinator's request.
-    pub(crate) fn hold(&mut self, shared: &mut Shared, id: CommandId, request: HoldRequest) {
+    pub(crate) fn hold(&mut self, context: &mut DiskContext, id: CommandId, request: HoldRequest) {
         let HoldRequest { token, step, .. } = request;
         if step == HoldStep::End {
-            if self.is_held_by(shared, token) {
-                self.hold = None;
+            if self.is_held_by(context, token) {
+                self.write_barrier = None;
             }
-            return shared.end_command(id, Ok(CommandReply::Done));
+            return context.end_command(id, Ok(CommandReply::Done));
         }
         let origin = Origin::Command(id);
-        if !self.may_propose(shared, origin) {
+        if !self.may_propose(context, origin) {
             return;
         }
         let reply = match step {
-            HoldStep::Take(snapshot) if self.is_held_by(shared, token) => {
-                self.hold = None;
+            HoldStep::Take(snapshot) if self.is_held_by(context, token) => {
+                self.write_barrier = None;
                 match self.refuse_snapshot(snapshot) {
                     Some(problem) => Err(problem),
                     None if self.map.snapshot(snapshot).is_some() => {
@@ -79,24 +83,24 @@ impl Group {
                     }
                     None => {
                         let header = EntryHeader::SnapshotCreate { snapshot };
-                        return self.propose(shared, origin, &header, bytes::Bytes::new());
+                        return self.propose(context, origin, &header, bytes::Bytes::new());
                     }
                 }
             }
             HoldStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
             _ if self.is_external() => Err("the meta group holds no writes back".to_owned()),
-            _ if self.is_held(shared) && !self.is_held_by(shared, token) => {
+            _ if self.is_held(context) && !self.is_held_by(context, token) => {
                 Err("the writes are held for another snapshot: ask again".to_owned())
             }
             _ => {
-                self.hold = Some(Hold {
+                self.write_barrier = Some(WriteBarrier {
                     token,
                     term: self.term(),
-                    until: shared.now.after(HOLD_TIME_MAX),
+                    until: context.now.after(HOLD_TIME_MAX),
                 });
                 Ok(CommandReply::Done)
             }
         };
-        shared.end_command(id, reply.map_err(CommandError::Refused));
+        context.end_command(id, reply.map_err(CommandError::Refused));
     }
 }

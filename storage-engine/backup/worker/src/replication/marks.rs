@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::labels::{COPY, COPY_LEFT};
-use cairn_backup_core::copy::{Holding, Mark};
+use cairn_backup_core::replication::{Holding, Mark};
 
 const PREFIX: &str = "cairn.storage/copy.";
 const OWN: &str = "own";

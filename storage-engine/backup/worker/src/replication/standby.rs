@@ -6,7 +6,7 @@
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::spec::{Mutability, Storage, VolumeSpec};
-use cairn_backup_core::copy::Shape;
+use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
 
 use crate::cluster::Cluster;
@@ -57,7 +57,7 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
     .map(drop)
 }
 
-/// See [`cairn_backup_core::copy::Site::configure`].
+/// See [`cairn_backup_core::replication::Site::configure`].
 pub(super) fn configure(
     cluster: &Cluster,
     (name, token): (&str, u64),

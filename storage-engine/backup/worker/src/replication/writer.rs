@@ -5,8 +5,8 @@
 use std::io;
 
 use cairn_api::client::STANDBY;
-use cairn_backup_core::copy::Patch;
 use cairn_backup_core::format::BLOCK_BYTES;
+use cairn_backup_core::replication::Patch;
 use cairn_backup_core::{Error, Result};
 use cairn_client::{nbd, tunnel};
 use cairn_nbd::wire::{Request, command};

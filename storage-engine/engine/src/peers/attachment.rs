@@ -7,32 +7,32 @@ use cairn_api::client::STANDBY;
 use cairn_api::history::REVERT_HOLDER;
 use cairn_api::ids::{Epoch, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Handing};
+use cairn_core::event::{AttachmentChange, Command as CoreCommand, CommandError, CommandReply};
 use tonic::Status;
 
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
 
 /// How long it may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Passes a volume on, through a gateway here.
-pub(crate) async fn hand(engine: &Arc<Engine>, volume: &VolumeRecord, handing: Handing) -> Result<Epoch, Status> {
+pub(crate) async fn hand(
+    engine: &Arc<Engine>,
+    volume: &VolumeRecord,
+    change: AttachmentChange,
+) -> Result<Epoch, Status> {
     let (_, thread) = engine
         .disk_for(volume)
         .and_then(|disk| Some((disk, engine.disks.thread_of(disk)?)))
         .ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))?;
     let command = CoreCommand::Attach {
         spec: volume.present_spec(),
-        handing,
+        change,
     };
-    let doing = if handing.holder.is_nil() {
-        "detached"
-    } else {
-        "attached"
-    };
+    let doing = if change.holder.is_nil() { "detached" } else { "attached" };
     let name = &volume.name;
-    match ask(&thread, command, PATIENCE).await {
+    match ask(&thread, command, TIMEOUT).await {
         Ok(CommandReply::Attached(epoch)) => Ok(epoch),
         Ok(_) => Err(Status::internal("the disk's thread answered something else")),
         Err(AskError::Core(CommandError::Refused(reason))) => {
@@ -43,7 +43,7 @@ pub(crate) async fn hand(engine: &Arc<Engine>, volume: &VolumeRecord, handing: H
         }
         Err(AskError::TimedOut) => Err(Status::deadline_exceeded(format!(
             "volume '{name}' was not {doing} within {} s: its leader does not answer",
-            PATIENCE.as_secs()
+            TIMEOUT.as_secs()
         ))),
         Err(error) => Err(Status::unavailable(format!("volume '{name}' was not {doing}: {error}"))),
     }

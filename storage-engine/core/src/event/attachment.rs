@@ -21,7 +21,7 @@ pub(crate) fn term_of(holder: NodeId) -> Option<u64> {
 
 /// From whom to whom a volume passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Handing {
+pub struct AttachmentChange {
     /// Who has it from then on; nobody if NIL.
     pub holder: NodeId,
     /// Under which condition.
@@ -30,7 +30,7 @@ pub struct Handing {
     pub requester: NodeId,
 }
 
-impl Handing {
+impl AttachmentChange {
     /// Nobody shall have it: unless its holder lives, or even then.
     pub const fn detach(force: bool) -> Self {
         let mode = if force { AttachMode::Force } else { AttachMode::Take };

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use cairn_api::ids::GroupId;
 
-use super::Shared;
+use super::DiskContext;
 use crate::map::LEAF_SLOTS;
 
 /// A disk read that brings so many blocks is long enough: more of them together would hardly be faster.
@@ -30,7 +30,7 @@ pub(crate) struct VolumePart {
 
 /// The list; see the module.
 #[derive(Debug, Default)]
-pub(crate) struct Disorder {
+pub(crate) struct DefragTracker {
     pub(crate) parts: VecDeque<VolumePart>,
     /// A part was left as it is because too much of it is still in the log. It comes back when it is read again.
     pub(crate) is_held_by_log: bool,
@@ -41,7 +41,7 @@ pub(crate) const fn is_in_pieces(blocks: u64, pieces: u64) -> bool {
     pieces > 1 && pieces * BLOCKS_A_READ > blocks
 }
 
-impl Shared {
+impl DiskContext {
     /// A client has read blocks of a volume as it is, which took so many reads of the disk.
     pub(crate) fn note_client_read(&mut self, group: GroupId, blocks: Range<u64>, reads: usize) {
         let settings = self.config.limits.ordering;
@@ -58,8 +58,8 @@ impl Shared {
                 group,
                 blocks: part..part + LEAF_SLOTS,
             };
-            if is_due && self.disorder.parts.len() < PARTS_MAX && !self.disorder.parts.contains(&part) {
-                self.disorder.parts.push_back(part);
+            if is_due && self.defrag.parts.len() < PARTS_MAX && !self.defrag.parts.contains(&part) {
+                self.defrag.parts.push_back(part);
             }
             at = end;
         }

@@ -12,9 +12,9 @@ const IDLE_MAX: Duration = Duration::from_secs(86_400);
 
 /// By the backup's path, each with the time of its last call.
 #[derive(Debug, Default)]
-pub(super) struct Cuts(BTreeMap<String, (Snapshot, Instant)>);
+pub(super) struct PendingSnapshots(BTreeMap<String, (Snapshot, Instant)>);
 
-impl Cuts {
+impl PendingSnapshots {
     /// The snapshot of an earlier call. Its entry is renewed.
     pub(super) fn renew(&mut self, path: &str, now: Instant) -> Option<Snapshot> {
         let (snapshot, used): &mut (Snapshot, Instant) = self.0.get_mut(path)?;
@@ -39,12 +39,12 @@ mod tests {
 
     #[test]
     fn a_backup_is_remembered_for_as_long_as_it_is_retried() {
-        let (mut cuts, start): (Cuts, Instant) = (Cuts::default(), Instant::now());
+        let (mut pending_snapshots, start): (PendingSnapshots, Instant) = (PendingSnapshots::default(), Instant::now());
         for path in ["abandoned", "retried"] {
-            cuts.insert(path.to_owned(), Snapshot::default(), start);
+            pending_snapshots.insert(path.to_owned(), Snapshot::default(), start);
         }
-        assert!(cuts.renew("retried", start + IDLE_MAX / 2).is_some());
-        cuts.insert("new".to_owned(), Snapshot::default(), start + IDLE_MAX);
-        assert_eq!(Vec::from_iter(cuts.0.keys()), ["new", "retried"]);
+        assert!(pending_snapshots.renew("retried", start + IDLE_MAX / 2).is_some());
+        pending_snapshots.insert("new".to_owned(), Snapshot::default(), start + IDLE_MAX);
+        assert_eq!(Vec::from_iter(pending_snapshots.0.keys()), ["new", "retried"]);
     }
 }
