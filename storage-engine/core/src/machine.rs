@@ -76,6 +76,8 @@ struct Running {
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
     dirty: dirty::Dirty,
     writing: BTreeMap<IoId, Writing>,
+    /// When the oldest record that waits for a frame came.
+    queued_since: Option<Timestamp>,
     /// Commands that are done when a record is durable.
     durable_commands: BTreeMap<(GroupId, Ticket), Vec<CommandId>>,
     /// Groups whose creation waits for a frame.
@@ -254,7 +256,7 @@ impl Core {
 
     /// Whether the log has a damaged header that is not cut off yet: for checks.
     pub fn has_damaged_log(&self) -> bool {
-        matches!(&self.phase, Phase::Running(running) if running.context.damaged_frame.is_some())
+        matches!(&self.phase, Phase::Running(running) if running.context.checkpoint_needs.damaged_frame().is_some())
     }
 
     /// Whether a checkpoint has found no free segment: for checks.
@@ -396,6 +398,7 @@ impl Running {
             devices: BTreeMap::new(),
             dirty: dirty::Dirty::default(),
             writing: BTreeMap::new(),
+            queued_since: None,
             durable_commands: BTreeMap::new(),
             created: BTreeMap::new(),
             hand_over: None,
@@ -420,9 +423,9 @@ impl Running {
     fn with(&mut self, now: Timestamp, effects: &mut Vec<Effect>, step: impl FnOnce(&mut Self)) {
         self.context.now = self.context.now.max(now);
         let before: usize = effects.len();
-        std::mem::swap(&mut self.context.effects, effects);
+        self.context.io.swap_effects(effects);
         step(self);
-        std::mem::swap(&mut self.context.effects, effects);
+        self.context.io.swap_effects(effects);
         self.context.latency.begun(&effects[before..], self.context.now);
     }
 
@@ -503,7 +506,7 @@ impl Running {
                     }
                     None => {
                         let result = Err(cairn_api::block::BlockError::ShuttingDown);
-                        self.context.effects.push(Effect::DeviceReply { device, tag, result });
+                        self.context.io.emit(Effect::DeviceReply { device, tag, result });
                     }
                 }
             }
@@ -596,11 +599,11 @@ impl Running {
                 "the gateways and groups of disk {} answer each other for ever",
                 self.context.config.disk
             );
-            if let Some(request) = self.context.local_requests.pop_front() {
+            if let Some(request) = self.context.mailbox.next_request() {
                 self.request(Origin::Local(request.request), request);
-            } else if let Some(reply) = self.context.local_replies.pop_front() {
+            } else if let Some(reply) = self.context.mailbox.next_reply() {
                 self.reply(reply);
-            } else if let Some(read) = self.context.map_reads.pop_front() {
+            } else if let Some(read) = self.context.mailbox.next_map_read() {
                 self.read_map(read);
             } else if let Some(read) = self.context.next_background_read() {
                 self.read_map(read);
@@ -645,11 +648,11 @@ impl Running {
         for number in self.context.catch_up.take_due(self.context.now) {
             self.for_peer(number, Group::resume_catch_up);
         }
-        let waiting = std::mem::take(&mut self.context.waiting_gateways);
+        let waiting = self.context.tallies.take_waiting_gateways();
         let mut tick = |gateway: &mut Gateway| {
             gateway.tick(&mut self.context);
             if gateway.is_waiting() {
-                self.context.waiting_gateways.insert(gateway.spec.group);
+                self.context.tallies.gateway_waits(gateway.spec.group);
             }
         };
         if is_due {
@@ -711,7 +714,7 @@ impl Running {
     fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
         self.context.latency.ended(false, io, self.context.now);
         self.context.read_ended_on_disk(io);
-        let Some(purpose) = self.context.reads.remove(io.0) else {
+        let Some(purpose) = self.context.io.end_read(io) else {
             return;
         };
         let context = &mut self.context;
@@ -907,7 +910,7 @@ impl Running {
         if !self.context.log.has_queued() || !self.anchors.secure(&mut self.context) {
             return;
         }
-        let since = *self.context.queued_since.get_or_insert(self.context.now);
+        let since = *self.queued_since.get_or_insert(self.context.now);
         let mut writes: Vec<LogWrite> = Vec::new();
         let DiskContext { log, io, .. } = &mut self.context;
         log.compose(&mut || io.next(), &mut writes);
@@ -942,7 +945,7 @@ impl Running {
                 },
             );
             self.context.measured(Stage::Queue, since);
-            self.context.effects.push(Effect::Write {
+            self.context.io.emit(Effect::Write {
                 io: write.io,
                 offset: write.offset,
                 buffers: write.buffers,
@@ -955,7 +958,7 @@ impl Running {
         }
         if is_any_composed {
             // What is left was not the oldest: its wait is counted from here, at most one frame's time too late.
-            self.context.queued_since = self.context.log.has_queued().then_some(self.context.now);
+            self.queued_since = self.context.log.has_queued().then_some(self.context.now);
         }
     }
 
@@ -963,12 +966,12 @@ impl Running {
         let mut load = Load {
             log_bytes: self.context.log.queued_bytes(),
             frames: self.writing.len(),
-            reads: self.context.reads.len()
+            reads: self.context.io.reads_in_flight()
                 + self.context.reading.waiting()
                 + self.context.background.waiting()
                 + self.context.postponed.len(),
             link_bytes: self.context.links.queued_bytes_in_all(),
-            window_bytes: self.context.links.appended_bytes_in_all() + self.context.retained_bytes,
+            window_bytes: self.context.links.appended_bytes_in_all() + self.context.tallies.retained_bytes(),
             operations: self.gateways.values().map(Gateway::operations).sum(),
             write_backs: self.context.repairs.write_backs(),
             ..Load::default()

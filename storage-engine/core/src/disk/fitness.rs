@@ -30,7 +30,7 @@ impl Fitness {
 impl DiskContext {
     /// Whether the groups that are led here should get other leaders.
     pub(crate) fn sheds_leadership(&self) -> bool {
-        self.avoids_leading || self.draining || self.latency.is_stalled(self.now)
+        self.directives.avoids_leading() || self.directives.is_draining() || self.latency.is_stalled(self.now)
     }
 
     pub(crate) fn write_fitness(&self, answer: &mut RaftMessage) {

@@ -10,7 +10,7 @@ use std::ops::Range;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::page::{LEAF_SLOTS, LeafKey, PagePart, PageParts, page_bytes};
 
-use super::pager::PageRead;
+use super::page_read::PageRead;
 use super::recent_misses::MULTIPLIER;
 use crate::event::ReadRange;
 use crate::map::locate::{PageAt, RUNS_MAX};

@@ -3,14 +3,19 @@
 pub(crate) mod background;
 pub(crate) mod base;
 pub(crate) mod beats;
+mod checkpoint_needs;
 pub(crate) mod congestion;
 pub(crate) mod defrag;
+mod directives;
 pub(crate) mod fitness;
 pub(crate) mod grants;
+pub(crate) mod io;
 pub(crate) mod joint_read;
 pub(crate) mod latency;
 pub(crate) mod links;
 pub(crate) mod lookups;
+mod mailbox;
+pub(crate) mod page_read;
 pub(crate) mod pager;
 pub(crate) mod postponed;
 pub(crate) mod reading;
@@ -18,26 +23,29 @@ mod recent_misses;
 pub(crate) mod repair;
 pub(crate) mod send_queue;
 pub(crate) mod space;
+mod tallies;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
-use cairn_format::peer::{
-    BACKGROUND_REQUEST, GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate,
-};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_format::peer::{BACKGROUND_REQUEST, GatewayReply, GatewayResult, PeerMessage, body_bytes_estimate};
 
 use crate::config::CoreConfig;
 use crate::disk::background::BackgroundReads;
-use crate::disk::base::MapRead;
+use crate::disk::checkpoint_needs::CheckpointNeeds;
 use crate::disk::defrag::DefragTracker;
+use crate::disk::directives::Directives;
+use crate::disk::io::{Io, IoNumbers};
 use crate::disk::joint_read::JointPlaces;
 use crate::disk::latency::Latency;
 use crate::disk::links::Links;
 use crate::disk::lookups::Lookup;
-use crate::disk::pager::{PageRead, Pager};
+use crate::disk::mailbox::Mailbox;
+use crate::disk::page_read::PageRead;
+use crate::disk::pager::Pager;
 use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
 use crate::disk::repair::Repairs;
@@ -46,6 +54,7 @@ use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::ledger::Ledger;
 use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
+use crate::disk::tallies::Tallies;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
 use crate::log::{FrameRead, LogWriter, SegmentEpoch};
 use crate::memory::{Heap, Memory};
@@ -53,7 +62,6 @@ use crate::mutation::Seeded;
 use crate::pace::Pace;
 use crate::pace::throttle::Throttle;
 use crate::pace::trims::TrimPace;
-use crate::ring::Ring;
 use crate::time::Timestamp;
 
 /// The part of what may wait for the disk that a group may have waiting while there is too much, as a divisor: a request or two.
@@ -198,24 +206,6 @@ pub(crate) struct Room {
     pub(crate) room_blocks: u64,
 }
 
-/// Gives each disk operation its number.
-#[derive(Debug, Default)]
-pub(crate) struct IoNumbers {
-    last: u64,
-}
-
-impl IoNumbers {
-    /// The last one that was given.
-    pub(crate) const fn last(&self) -> IoId {
-        IoId(self.last)
-    }
-
-    pub(crate) fn next(&mut self) -> IoId {
-        self.last += 1;
-        IoId(self.last)
-    }
-}
-
 impl ReadPurpose {
     /// Whose blocks it is about; `None` for those of all groups.
     pub(crate) fn group(&self) -> Option<GroupId> {
@@ -251,67 +241,52 @@ pub(crate) struct MapFootprint {
     pub(crate) discarded: DiscardedMaps,
 }
 
-/// Shared state; see the module.
+/// What all groups and gateways of a core work with. Each part owns its state.
 pub(crate) struct DiskContext {
     pub(crate) config: CoreConfig,
     pub(crate) seeded: Seeded,
+    pub(crate) directives: Directives,
     pub(crate) now: Timestamp,
-    pub(crate) effects: Vec<Effect>,
+    /// For payloads that are made here.
+    pub(crate) memory: Arc<dyn Memory>,
+    random: u64,
+
+    // The disk's I/O.
+    pub(crate) io: Io,
     pub(crate) log: LogWriter,
-    pub(crate) segments: Segments,
-    /// Groups whose replicas cannot keep up because the disk is full.
-    pub(crate) starved: BTreeSet<GroupId>,
-    /// No turn walks over all volumes. The gateways of these may have a deadline before the next tick.
-    pub(crate) waiting_gateways: BTreeSet<GroupId>,
-    pub(crate) ledger: Ledger,
-    /// Somebody needs what a checkpoint would free.
-    pub(crate) wants_checkpoint: bool,
-    /// The first frame of the last segment of the log in which a header is damaged: the log is to be cut past that segment.
-    pub(crate) damaged_frame: Option<u64>,
-    pub(crate) retired: RetiredMaps,
-    pub(crate) checkpointed: CheckpointChunks,
-    /// The cold segment that is being filled.
-    pub(crate) cold_segment: Option<u32>,
-    /// What is worth being put in order.
-    pub(crate) defrag: DefragTracker,
-    pub(crate) links: Links,
-    grants: grants::Grants,
-    /// Durable payload that leaders keep in memory for followers that wait for a window.
-    pub(crate) retained_bytes: usize,
-    /// The nodes in this core's zone.
-    pub(crate) zone: BTreeSet<NodeId>,
-    pub(crate) are_rebuilds_paused: bool,
-    pub(crate) beats: beats::Beats,
-    /// Bytes that are being read for each peer's gateways: they are queued to it next.
-    reading_for: BTreeMap<DiskId, usize>,
-    pub(crate) reads: Ring<ReadPurpose>,
-    /// Of those, the ones for clients, and those that wait for their turn.
+    pub(crate) latency: Latency,
+    /// The reads for clients, and those that wait for their turn.
     pub(crate) reading: Reading,
     pub(crate) background: BackgroundReads,
-    pub(crate) local_requests: VecDeque<GatewayRequest>,
-    pub(crate) local_replies: VecDeque<GatewayReply>,
-    /// Reads of clones, for which the maps of several groups are needed.
-    pub(crate) map_reads: VecDeque<MapRead>,
-    /// What waits for leaves that are evicted.
-    pub(crate) postponed: PostponedQueue,
-    pub(crate) pager: Pager,
-    /// Blocks of maps that were given up and are still counted.
-    pub(crate) discarded: DiscardedMaps,
-    /// When the oldest record that waits for a frame came.
-    pub(crate) queued_since: Option<Timestamp>,
-    /// Leaderships are being handed over: no campaigning.
-    pub(crate) draining: bool,
-    /// Others are to lead wherever they can.
-    pub(crate) avoids_leading: bool,
-    pub(crate) latency: Latency,
-    pub(crate) io: IoNumbers,
     pub(crate) repairs: Repairs,
     pub(crate) catch_up: Pace,
     pub(crate) throttle: Throttle,
     pub(crate) trims: TrimPace,
-    /// For payloads that are made here.
-    pub(crate) memory: Arc<dyn Memory>,
-    random: u64,
+
+    // Its space.
+    pub(crate) segments: Segments,
+    pub(crate) ledger: Ledger,
+    pub(crate) checkpoint_needs: CheckpointNeeds,
+    pub(crate) checkpointed: CheckpointChunks,
+    pub(crate) defrag: DefragTracker,
+
+    // The volumes' maps.
+    pub(crate) pager: Pager,
+    /// What waits for leaves that are evicted.
+    pub(crate) postponed: PostponedQueue,
+    pub(crate) retired: RetiredMaps,
+    /// Blocks of maps that were given up and are still counted.
+    pub(crate) discarded: DiscardedMaps,
+
+    // Messages.
+    pub(crate) links: Links,
+    pub(crate) beats: beats::Beats,
+    pub(crate) mailbox: Mailbox,
+    grants: grants::Grants,
+    /// Bytes that are being read for each peer's gateways: they are queued to it next.
+    reading_for: BTreeMap<DiskId, usize>,
+
+    pub(crate) tallies: Tallies,
 }
 
 /// What [`Effect::Send`] counts for in the bound of a link: the same sum in the core and in its driver.
@@ -335,38 +310,26 @@ impl DiskContext {
             config,
             seeded,
             now,
-            effects: Vec::new(),
             log,
             segments: footprint.segments,
-            starved: BTreeSet::new(),
-            wants_checkpoint: false,
-            damaged_frame: None,
             retired: RetiredMaps::default(),
             checkpointed: CheckpointChunks::default(),
-            cold_segment: None,
             defrag: DefragTracker::default(),
             links: Links::default(),
             grants: grants::Grants::default(),
-            retained_bytes: 0,
-            zone: BTreeSet::new(),
-            are_rebuilds_paused: false,
             beats: beats::Beats::default(),
             reading_for: BTreeMap::new(),
-            reads: Ring::new(),
-            waiting_gateways: BTreeSet::new(),
             reading: Reading::new(is_fair),
             background: BackgroundReads::default(),
-            local_requests: VecDeque::new(),
-            local_replies: VecDeque::new(),
-            map_reads: VecDeque::new(),
             postponed: PostponedQueue::default(),
             pager: footprint.pager,
             discarded: footprint.discarded,
-            queued_since: None,
-            draining: false,
-            avoids_leading: false,
             latency: Latency::default(),
-            io,
+            io: Io::new(io),
+            directives: Directives::default(),
+            checkpoint_needs: CheckpointNeeds::default(),
+            mailbox: Mailbox::default(),
+            tallies: Tallies::default(),
             repairs: Repairs::new(now),
             catch_up: Pace::default(),
             throttle: Throttle::default(),
@@ -386,7 +349,7 @@ impl DiskContext {
         if self.segments.dead_count() == 0 {
             return;
         }
-        let reading = self.reads.first().map(IoId);
+        let reading: Option<IoId> = self.io.oldest_read();
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
         for segment in self.segments.quiet_dead(oldest) {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
@@ -400,26 +363,9 @@ impl DiskContext {
         }
     }
 
-    /// The header of the frame at `offset` cannot be read back. The next start would refuse the disk for it.
-    pub(crate) fn header_damaged(&mut self, offset: u64) {
-        if let Some(begins) = self.log.ordinal(offset).and_then(|ordinal| self.log.beginning(ordinal)) {
-            self.header_damaged_in(begins.sequence, offset);
-        }
-    }
-
-    /// The same, of the segment that begins with the frame `first`.
-    pub(crate) fn header_damaged_in(&mut self, first: u64, offset: u64) {
-        if self.log.has_frame(first) && self.damaged_frame < Some(first) {
-            tracing::warn!(disk = %self.config.disk, offset, "a header of the log is damaged: a checkpoint will take its place");
-            self.damaged_frame = Some(first);
-        }
-    }
-
     /// Starts a read.
     pub(crate) fn read(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
-        let io = self.io.next();
-        self.reads.insert(io.0, purpose);
-        self.effects.push(Effect::Read { io, offset, length });
+        self.io.read(offset, length, purpose);
     }
 
     /// Whether so much is queued to another core that nothing with payload should be.
@@ -460,14 +406,14 @@ impl DiskContext {
             return false;
         };
         link.queued_bytes += message_bytes(&message);
-        self.effects.push(Effect::Send { to, message });
+        self.io.emit(Effect::Send { to, message });
         true
     }
 
     /// Ends a request.
     pub(crate) fn reply(&mut self, group: GroupId, origin: Origin, result: GatewayResult) {
         match origin {
-            Origin::Local(request) => self.local_replies.push_back(GatewayReply { group, request, result }),
+            Origin::Local(request) => self.mailbox.post_reply(GatewayReply { group, request, result }),
             Origin::Peer(disk, request) => {
                 // If the link is down the gateway asks again: it saw it break too.
                 self.send(disk, PeerMessage::Reply(GatewayReply { group, request, result }));
@@ -477,12 +423,12 @@ impl DiskContext {
     }
 
     pub(crate) fn end_command(&mut self, id: CommandId, result: Result<CommandReply, CommandError>) {
-        self.effects.push(Effect::CommandReply { id, result });
+        self.io.emit(Effect::CommandReply { id, result });
     }
 
     /// Tells whoever watches the disk.
     pub(crate) fn report(&mut self, report: Report) {
-        self.effects.push(Effect::Report(report));
+        self.io.emit(Effect::Report(report));
     }
 
     pub(crate) fn measured(&mut self, stage: Stage, since: Timestamp) {

@@ -37,16 +37,17 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
-use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_format::page::{EncodedPage, LeafKey, LeafPage};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_format::page::LeafKey;
 use cairn_format::table::PagePlace;
 
+use super::page_read::PageRead;
 use crate::disk::lookups::{KnownParts, Lookup};
 use crate::disk::recent_misses::RecentMisses;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DiskFault, ReadRange};
 use crate::map::{
-    BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, Leaf, LeafId, Missing, Weight, WeightChange, patch_slots_max,
+    BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
 
 /// Pages that are read at once: enough to keep a disk busy. All may arrive in one turn.
@@ -77,51 +78,6 @@ pub(crate) enum Unseen<E> {
     Evicted(GroupId, Missing),
     /// What to tell who asked.
     Refused(E),
-}
-
-/// The page of a leaf that is being read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PageRead {
-    pub(super) key: LeafKey,
-    pub(super) place: PagePlace,
-    tried: u32,
-}
-
-impl PageRead {
-    pub(crate) const fn new(key: LeafKey, place: PagePlace) -> Self {
-        let tried = 0;
-        Self { key, place, tried }
-    }
-
-    pub(crate) const fn group(&self) -> GroupId {
-        self.key.group
-    }
-
-    /// What to read for it.
-    pub(crate) fn range(&self) -> ReadRange {
-        let length = u32::from(self.place.at) + u32::from(self.place.bytes);
-        ReadRange {
-            offset: self.place.block * BLOCK_BYTES,
-            length: length.next_multiple_of(BLOCK_SIZE),
-        }
-    }
-
-    /// The page in what was read, if it is whole and the one that was meant.
-    pub(super) fn open<'a>(&self, bytes: &'a [u8]) -> Option<EncodedPage<'a>> {
-        let start = usize::from(self.place.at);
-        let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
-        LeafPage::checksum_in(bytes).filter(|crc| *crc == self.place.crc)?;
-        EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)
-    }
-
-    /// Whether what was read has the page intact.
-    pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
-        self.open(bytes).is_some()
-    }
-
-    fn decode(&self, bytes: &Bytes) -> Option<Leaf> {
-        Leaf::of_encoded(&self.open(bytes)?)
-    }
 }
 
 /// What came of a page that was read.

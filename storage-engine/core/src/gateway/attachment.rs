@@ -363,6 +363,6 @@ impl Gateway {
             giving_back.not_before = context.now.after(DETACH_PAUSE);
         }
         self.attachment.giving_back = Some(giving_back);
-        context.waiting_gateways.insert(self.spec.group);
+        context.tallies.gateway_waits(self.spec.group);
     }
 }

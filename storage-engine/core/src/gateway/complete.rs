@@ -166,7 +166,7 @@ impl Gateway {
             _ => {}
         }
         let is_long_read = matches!(operation.op, BlockOp::Read { length, .. } if length >= DECRYPTED_APART_MIN);
-        context.effects.push(if is_long_read && !self.seal.is_plain() {
+        context.io.emit(if is_long_read && !self.seal.is_plain() {
             let seal = self.seal.clone();
             let read = Decryption::new(move || operation.result(&seal));
             Effect::Decrypt { device, tag, read }

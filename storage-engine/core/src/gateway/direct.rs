@@ -177,7 +177,7 @@ impl Gateway {
     #[expect(clippy::inline_always, reason = "on the path of every small read")]
     fn answer_direct_read(&self, context: &mut DiskContext, read: &DirectRead, pieces: Vec<ReadPiece>) {
         context.answered(self.spec.group, false, read.length, read.since);
-        context.effects.push(Effect::DeviceReply {
+        context.io.emit(Effect::DeviceReply {
             device: read.device,
             tag: read.tag,
             result: Ok(BlockReply::Read(pieces)),

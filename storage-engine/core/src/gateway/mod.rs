@@ -362,7 +362,7 @@ impl Gateway {
             return self.lock(context, request);
         }
         let Some(request) = self.limiter.admit(request) else {
-            context.waiting_gateways.insert(self.spec.group);
+            context.tallies.gateway_waits(self.spec.group);
             return;
         };
         if local
@@ -706,6 +706,6 @@ fn trivial_reply(op: &BlockOp) -> Option<BlockReply> {
 
 fn reply_now(context: &mut DiskContext, client: Client, result: Result<BlockReply, BlockError>) {
     if let Client::Device(device, tag) = client {
-        context.effects.push(Effect::DeviceReply { device, tag, result });
+        context.io.emit(Effect::DeviceReply { device, tag, result });
     }
 }

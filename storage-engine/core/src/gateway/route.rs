@@ -53,7 +53,7 @@ impl Gateway {
             self.send_background(context);
         }
         if !self.unsent.is_empty() {
-            context.waiting_gateways.insert(self.spec.group);
+            context.tallies.gateway_waits(self.spec.group);
         }
     }
 
@@ -125,7 +125,7 @@ impl Gateway {
             op,
         };
         if disk == context.config.disk {
-            context.local_requests.push_back(request);
+            context.mailbox.post_request(request);
         } else if !context.send(disk, PeerMessage::Request(request)) {
             return None;
         }
@@ -383,7 +383,7 @@ impl Gateway {
             .preferred_at
             .is_none_or(|at| self.attachment.epoch().is_some() && context.now.since(at) >= PREFER_PAUSE);
         let wants_to_lead: bool = context.config.limits.move_leadership
-            && !context.avoids_leading
+            && !context.directives.avoids_leading()
             && !context.latency.is_suspect(context.now);
         if !(wants_to_lead && is_elsewhere && is_due && self.serves_volume()) {
             return;
@@ -403,7 +403,10 @@ impl Gateway {
         if !(is_due && context.config.limits.move_leadership && self.route.leader.is_some() && self.serves_volume()) {
             return;
         }
-        let mut near = self.voters.iter().filter(|voter| context.zone.contains(&voter.node));
+        let mut near = self
+            .voters
+            .iter()
+            .filter(|voter| context.directives.is_in_zone(voter.node));
         if !near.clone().any(|voter| self.is_leader(voter.replica))
             && let Some(&Member { replica, .. }) = near.find(|voter| context.links.is_up(voter.disk))
         {
@@ -432,7 +435,7 @@ impl Gateway {
             op,
         };
         if disk == context.config.disk {
-            context.local_requests.push_back(request);
+            context.mailbox.post_request(request);
         } else {
             context.send(disk, PeerMessage::Request(request));
         }

@@ -3,7 +3,7 @@
 //! This is where epochs are enforced. Every replica applies the same entries in the same order, so every replica refuses
 //! the same ones; what a leader checks before it proposes only spares the log an entry that would be refused here.
 
-use std::ops::RangeInclusive;
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
@@ -14,14 +14,12 @@ use cairn_format::member::MemberChange;
 use cairn_format::peer::GatewayResult;
 use raft::eraftpb::Entry;
 
-use super::members::header_of;
-use super::{Group, Proposal, history};
-use crate::disk::{DiskContext, Origin};
-use crate::event::Stage;
+use super::message::header_of;
+use super::{Group, history};
+use crate::disk::DiskContext;
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
-use crate::pace::throttle::Kind;
 use crate::pace::trims::LONG_TRIM_BLOCKS;
 
 /// What applying an entry came to.
@@ -137,43 +135,83 @@ pub(crate) fn evicted_for(header: &EntryHeader, map: &BlockMap) -> Missing {
     map.evicted_for(touching, first..first.saturating_add(blocks))
 }
 
+/// Entries that wait to be applied, because leaves of the map are evicted, beyond which a follower takes no more: its leader sends them again.
+const UNAPPLIED_MAX: usize = 8192;
+
+/// How far the log is applied.
+pub(super) struct Applied {
+    index: u64,
+    term: u64,
+    /// Entries that are committed and durable here, and wait.
+    backlog: VecDeque<Entry>,
+}
+
+impl Applied {
+    pub(super) const fn new(index: u64, term: u64) -> Self {
+        Self {
+            index,
+            term,
+            backlog: VecDeque::new(),
+        }
+    }
+
+    pub(super) const fn index(&self) -> u64 {
+        self.index
+    }
+
+    pub(super) const fn term(&self) -> u64 {
+        self.term
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog.len() >= UNAPPLIED_MAX
+    }
+}
+
 impl Group {
     /// Applies what is committed, in order, up to an entry that has to wait: for leaves that are evicted, or until a checkpoint has
     /// written what has changed ([`crate::disk::pager`]). What waits is tried in each turn.
     pub(super) fn apply(&mut self, context: &mut DiskContext, mut committed: Vec<Entry>) {
-        if committed.is_empty() && self.unapplied.is_empty() {
+        if committed.is_empty() && self.applied.backlog.is_empty() {
             return;
         }
         let is_disordered = mutated!(context.seeded, AppliedOutOfOrder);
         if is_disordered {
             committed.chunks_exact_mut(2).for_each(<[Entry]>::reverse);
         }
-        self.unapplied.extend(committed);
-        if self.map.transfer().is_some() && !self.unapplied.is_empty() {
+        self.applied.backlog.extend(committed);
+        if self.map.transfer().is_some() && !self.applied.backlog.is_empty() {
             self.abandon_transfer(context);
             return context.pager.wait(self.spec.group);
         }
-        let before = self.applied;
+        let before = self.applied.index;
         while self
-            .unapplied
+            .applied
+            .backlog
             .front()
             .is_some_and(|entry| self.may_apply(context, entry))
         {
-            let Some(entry) = self.unapplied.pop_front() else { break };
+            let Some(entry) = self.applied.backlog.pop_front() else {
+                break;
+            };
             assert!(
-                entry.index == self.applied + 1 || is_disordered,
+                entry.index == self.applied.index + 1 || is_disordered,
                 "entries are applied in order: {} after {}",
                 entry.index,
-                self.applied
+                self.applied.index
             );
             self.apply_entry(context, &entry);
-            self.applied = self.applied.max(entry.index);
-            self.applied_term = self.applied_term.max(entry.term);
+            self.applied.index = self.applied.index.max(entry.index);
+            self.applied.term = self.applied.term.max(entry.term);
         }
-        if !self.unapplied.is_empty() {
+        if !self.applied.backlog.is_empty() {
             context.pager.wait(self.spec.group);
         }
-        let applied = self.applied;
+        let applied = self.applied.index;
         if applied == before {
             return;
         }
@@ -231,7 +269,7 @@ impl Group {
         } else {
             self.apply_data(context, entry)
         };
-        let Some(proposal) = self.take_proposal(entry.index) else {
+        let Some(proposal) = self.proposals.take(entry.index) else {
             return;
         };
         if proposal.term != entry.term {
@@ -244,11 +282,11 @@ impl Group {
             return;
         }
         self.measure_commit(context, &proposal);
-        if matches!(outcome, ApplyOutcome::Attached(_)) && !self.holder.is_nil() {
+        if matches!(outcome, ApplyOutcome::Attached(_)) && !self.attachment.holder().is_nil() {
             if let Some(cancelled) = self.revert() {
                 return super::snapshot::reply(context, self.spec.group, proposal.origin, cancelled.target);
             }
-            self.holder_at = Some(proposal.origin.unasked());
+            self.attachment.locate_holder(proposal.origin);
         }
         let result = match outcome {
             ApplyOutcome::Done if self.note_promotion(proposal.origin) => return,
@@ -261,20 +299,6 @@ impl Group {
             ApplyOutcome::External => return self.external.expect_reply(entry.index, proposal.origin),
         };
         context.reply(self.spec.group, proposal.origin, result);
-    }
-
-    /// The proposal at `index`, which is about to be answered.
-    pub(super) fn take_proposal(&mut self, index: u64) -> Option<Proposal> {
-        let proposal: Proposal = self.proposals.remove(index)?;
-        self.proposal_bytes = self.proposal_bytes.saturating_sub(proposal.bytes);
-        Some(proposal)
-    }
-
-    pub(super) fn measure_commit(&self, context: &mut DiskContext, proposal: &Proposal) {
-        context.measured(Stage::Commit, proposal.since);
-        if proposal.bytes > 0 && !self.is_external() {
-            context.throttle.served(Kind::Commit, proposal.since, context.now);
-        }
     }
 
     fn apply_data(&mut self, context: &mut DiskContext, entry: &Entry) -> ApplyOutcome {
@@ -293,14 +317,15 @@ impl Group {
                 None => unreachable_entry(self, entry.index, "it is applied before its frame was written"),
             }
         };
-        let (holder_before, allocated_before): (NodeId, u64) = (self.holder, self.map.allocated_blocks());
+        let (holder_before, allocated_before): (NodeId, u64) = (self.attachment.holder(), self.map.allocated_blocks());
+        let (ownership, reservations) = self.attachment.replicated_mut();
         let outcome = apply_header(
             &header,
             LogIndex(entry.index),
             payload_block,
             &mut self.map,
-            (&mut self.epoch, &mut self.holder),
-            &mut self.reservations,
+            ownership,
+            reservations,
             context.seeded,
         );
         if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {
@@ -314,83 +339,22 @@ impl Group {
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {
-                tracing::info!(group = %self.spec.group, %epoch, holder = %self.holder, "attached");
-                // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
-                if self.holder != holder_before {
-                    self.holder_heard = context.now;
-                    self.tell_former_holder(context, holder_before, epoch);
-                }
+                self.attached(context, holder_before, epoch);
                 outcome
             }
-            ApplyOutcome::Members(change) => self.apply_members(context, entry.index, &change),
+            ApplyOutcome::Members(change) => {
+                if self.apply_members(context, entry.index, &change) {
+                    ApplyOutcome::Done
+                } else {
+                    ApplyOutcome::Void
+                }
+            }
             ApplyOutcome::Snapshot(_) => {
                 // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
                 self.remember(context);
                 outcome
             }
             outcome => outcome,
-        }
-    }
-
-    /// Tells the gateway through which the volume was used that it was taken away, so that it can tell who was connected then from who
-    /// comes later. If the word is lost, it finds out with its next write.
-    fn tell_former_holder(&mut self, context: &mut DiskContext, former: NodeId, epoch: Epoch) {
-        // A leader that has not heard of the holder yet knows where a node with a replica serves its clients.
-        let member = || self.membership.all().find(|member| member.node == former);
-        let at_member = || {
-            member().map(|member| match member.disk {
-                disk if disk == context.config.disk => Origin::Local(0),
-                disk => Origin::Peer(disk, 0),
-            })
-        };
-        let gateway = self.holder_at.or_else(at_member);
-        self.holder_at = None;
-        if let Some(gateway) = gateway
-            && self.is_leader()
-        {
-            let fenced = BlockError::Fenced { current: epoch.get() };
-            context.reply(self.spec.group, gateway, GatewayResult::Failed(fenced));
-        }
-    }
-
-    /// This replica leads no more: whether its proposals are committed is decided elsewhere. Gateways take a new epoch
-    /// and send again; what commits all the same is either fenced or was first.
-    pub(super) fn abandon_proposals(&mut self, context: &mut DiskContext) {
-        self.proposal_bytes = 0;
-        self.swap = None;
-        for proposal in std::mem::take(&mut self.proposals).into_values() {
-            match proposal.origin {
-                Origin::Command(id) => context.end_command(id, Err(crate::event::CommandError::Uncertain)),
-                origin => {
-                    context.reply(
-                        self.spec.group,
-                        origin,
-                        GatewayResult::NotLeader { leader: self.leader() },
-                    );
-                }
-            }
-        }
-    }
-
-    /// The fault of [`mutated`]'s `AcksBeforeMajority`.
-    pub(super) fn acknowledge_unsafely(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
-        let is_payload = |proposal: &&Proposal| proposal.bytes > 0 && !matches!(proposal.origin, Origin::Command(_));
-        for proposal in self.proposals.range(entries).filter(is_payload) {
-            context.reply(self.spec.group, proposal.origin, GatewayResult::Done);
-        }
-    }
-
-    /// Ends what a request waits for when its proposal never reached the log.
-    pub(super) fn refuse_not_leading(&self, context: &mut DiskContext, origin: Origin) {
-        if let Origin::Command(id) = origin {
-            let leader = self.leader_member().cloned();
-            context.end_command(id, Err(crate::event::CommandError::NotLeader { leader }));
-        } else {
-            context.reply(
-                self.spec.group,
-                origin,
-                GatewayResult::NotLeader { leader: self.leader() },
-            );
         }
     }
 }

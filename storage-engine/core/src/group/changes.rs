@@ -75,7 +75,7 @@ impl Group {
         let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
         let (target, size_blocks): (View<'_>, u64) =
             (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());
-        let (begun, lba): (LogIndex, Lba) = (LogIndex(self.applied), lba.min(Lba(size_blocks)));
+        let (begun, lba): (LogIndex, Lba) = (LogIndex(self.applied.index()), lba.min(Lba(size_blocks)));
         let ChangedRows { rows, next } = self
             .map
             .look(|map| map.now().changes_back(target, begun, lba, LEAVES_MAX, ROWS_MAX))

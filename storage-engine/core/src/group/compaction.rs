@@ -48,7 +48,7 @@ impl Group {
             .node
             .store()
             .term_at(index)
-            .filter(|_| complete.get() <= self.applied)
+            .filter(|_| complete.get() <= self.applied.index())
         else {
             return Err(format!(
                 "entry {complete} of group {group} is not applied here: ask again"

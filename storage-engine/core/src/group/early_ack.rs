@@ -17,11 +17,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use cairn_api::ids::Epoch;
-use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
+use super::proposals::ClientWrite;
 use crate::disk::DiskContext;
 use crate::mutation::mutated;
 
@@ -30,25 +29,6 @@ const WRITES_MAX: usize = 1024;
 const BYTES_MAX: u64 = 8 << 20;
 /// With more of them, a read waits for all instead of looking at each.
 const SEARCHED_MAX: usize = 64;
-
-/// What a proposal changes, if it is a client's write.
-#[derive(Clone)]
-pub(super) struct ClientWrite {
-    epoch: Epoch,
-    blocks: Range<u64>,
-}
-
-impl ClientWrite {
-    pub(super) fn of(header: &EntryHeader) -> Option<Self> {
-        let (epoch, first, count): (Epoch, u64, u64) = match header {
-            EntryHeader::Write { epoch, lba, block_crcs } => (*epoch, lba.0, block_crcs.len() as u64),
-            EntryHeader::Zero { epoch, lba, blocks, .. } => (*epoch, lba.0, *blocks),
-            _ => return None,
-        };
-        let blocks: Range<u64> = first..first + count;
-        Some(Self { epoch, blocks })
-    }
-}
 
 struct Acknowledged {
     index: u64,
@@ -77,17 +57,17 @@ impl Group {
     pub(super) fn acknowledge_committed(&mut self, context: &mut DiskContext) {
         let committed: u64 = self.node.raft.raft_log.committed;
         let last: Option<u64> = self.early_acks.writes.back().map(|write| write.index);
-        for index in last.unwrap_or(0).max(self.applied) + 1..=committed {
+        for index in last.unwrap_or(0).max(self.applied.index()) + 1..=committed {
             let has_room: bool = self.early_acks.writes.len() < WRITES_MAX && self.early_acks.bytes < BYTES_MAX;
             let proposal = self.proposals.get(index);
             let own = proposal.filter(|proposal| has_room && proposal.term == self.term() && self.is_leader());
             let Some(ClientWrite { epoch, blocks }) = own.and_then(|proposal| proposal.write.clone()) else {
                 return;
             };
-            if epoch != self.epoch {
+            if epoch != self.attachment.epoch() {
                 return;
             }
-            let Some(proposal) = self.take_proposal(index) else {
+            let Some(proposal) = self.proposals.take(index) else {
                 return;
             };
             self.measure_commit(context, &proposal);

@@ -13,7 +13,7 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::RepairSource;
 
 use super::{Group, LogEntry};
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, Origin, ReadPurpose, blocks_match};
 use crate::event::{CommandReply, DiskFault, Report};
@@ -67,7 +67,7 @@ impl Group {
             return;
         }
         while let Some(delivered) = self.external.delivered {
-            if self.external.is_reading || delivered >= self.applied {
+            if self.external.is_reading || delivered >= self.applied.index() {
                 break;
             }
             if delivered < self.node.store().truncated() {

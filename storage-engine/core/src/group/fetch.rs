@@ -1,5 +1,7 @@
 //! Reads the headers of old entries back from the log, for a follower that lacks more than the leader keeps in memory.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
@@ -20,7 +22,7 @@ const FETCH_SPAN_BYTES: u64 = 2 << 20;
 const FETCHED_MAX: usize = 4096;
 
 /// A read-back of old headers.
-pub(super) struct Fetch {
+struct Fetch {
     request: super::storage::FetchRequest,
     /// The offset of the frame that has the entry which is asked for.
     first: Option<u64>,
@@ -29,13 +31,37 @@ pub(super) struct Fetch {
     entries: Vec<FrameEntry>,
 }
 
+/// The reads of old headers that are in progress, by their numbers.
+#[derive(Default)]
+pub(super) struct Fetches {
+    waiting: BTreeMap<u64, Fetch>,
+    last: u64,
+}
+
+impl Fetches {
+    /// Numbers a read for a follower, of headers or of payload.
+    pub(super) const fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+}
+
 impl Group {
     /// Starts reading back the old headers that raft-rs has asked for.
     pub(super) fn start_fetches(&mut self, context: &mut DiskContext) {
         for request in self.node.mut_store().take_wanted() {
             // raft-rs asks anew at every proposal while the entries are under way. The follower of a request that is
             // dropped here is served by its twin, or asks again after its next heartbeat.
-            if self.fetches.values().any(|fetch| fetch.request.low == request.low) {
+            if self
+                .fetches
+                .waiting
+                .values()
+                .any(|fetch| fetch.request.low == request.low)
+            {
                 continue;
             }
             if self.node.store().fetched_count() > FETCHED_MAX {
@@ -47,9 +73,8 @@ impl Group {
                 .take_while(|offset| offset.abs_diff(frames[0]) < FETCH_SPAN_BYTES)
                 .count();
             frames.truncate(near.max(FETCH_FRAMES_MIN));
-            self.fetch_last += 1;
-            let fetch = self.fetch_last;
-            self.fetches.insert(
+            let fetch: u64 = self.fetches.next_number();
+            self.fetches.waiting.insert(
                 fetch,
                 Fetch {
                     request,
@@ -110,7 +135,7 @@ impl Group {
         let entries = result
             .map_err(|fault| fault.to_string())
             .and_then(|bytes| parse_frame_entries(disk, &bytes, group));
-        let Some(waiting) = self.fetches.get_mut(&fetch) else {
+        let Some(waiting) = self.fetches.waiting.get_mut(&fetch) else {
             return;
         };
         match entries {
@@ -124,7 +149,7 @@ impl Group {
         }
         waiting.missing -= 1;
         if waiting.missing == 0
-            && let Some(done) = self.fetches.remove(&fetch)
+            && let Some(done) = self.fetches.waiting.remove(&fetch)
         {
             for FrameEntry {
                 term,

@@ -101,7 +101,7 @@ impl Group {
             lba: self.map.filled_blocks(),
         };
         let is_under_way = self.flattening.under_way == Some(next);
-        let may = self.leads_with_all_applied() && !self.is_transferring() && !context.draining;
+        let may = self.leads_with_all_applied() && !self.is_transferring() && !context.directives.is_draining();
         self.map.base().is_some_and(|base| !base.is_backup())
             && may
             && !is_under_way

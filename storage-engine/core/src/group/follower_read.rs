@@ -52,7 +52,7 @@ impl Group {
     }
 
     fn are_snapshots_complete(&self) -> bool {
-        let is_applied = |(term, commit): (u64, u64)| self.applied_term >= term && self.applied >= commit;
+        let is_applied = |(term, commit): (u64, u64)| self.applied.term() >= term && self.applied.index() >= commit;
         self.reads.completeness.first_append.is_some_and(is_applied)
     }
 

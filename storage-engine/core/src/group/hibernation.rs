@@ -67,7 +67,7 @@ impl Group {
     }
 
     pub(crate) fn is_attached(&self) -> bool {
-        !self.holder.is_nil()
+        !self.attachment.holder().is_nil()
     }
 
     fn stay_awake(&mut self, context: &DiskContext, ticks: u32) {
@@ -100,11 +100,11 @@ impl Group {
 
     /// Whether all is applied, and nothing waits for a tick.
     fn is_settled(&self) -> bool {
-        self.applied == self.node.raft.raft_log.last_index()
-            && self.persists.is_empty()
-            && self.pending_revision.is_none()
-            && self.salvaging.or(self.salvage_waiting).is_none()
-            && self.lack.is_none()
+        self.applied.index() == self.node.raft.raft_log.last_index()
+            && self.persistence.is_idle()
+            && !self.members.is_persisting()
+            && self.salvaging.is_idle()
+            && !self.admission.is_lacking()
             && !(self.is_merging()
                 || self.is_external()
                 || self.is_staging()
@@ -115,11 +115,11 @@ impl Group {
 
     fn has_nothing_to_lead(&self) -> bool {
         self.leads_with_all_applied()
-            && self.membership.learners.is_empty()
+            && self.members.applied().learners.is_empty()
             && self.map.base().is_none_or(|base| base.is_backup())
             && self.revert().is_none()
-            && self.swap.is_none()
-            && self.mark.is_none()
+            && !self.members.is_swapping()
+            && !self.catch_up.has_mark()
             && !(self.is_transferring() || self.node.has_ready())
     }
 
@@ -129,8 +129,8 @@ impl Group {
             .iter()
             .map(|beat| beat.room)
             .chain([context.credit(self.spec.group)]);
-        beats.len() >= self.membership.voters.len() / 2
-            && (self.membership.voters.len() == 1 || !context.sheds_leadership())
+        beats.len() >= self.members.applied().voters.len() / 2
+            && (self.members.applied().voters.len() == 1 || !context.sheds_leadership())
             && (self.map.points().next().is_none() || rooms.all(|room| room.room_blocks >= headroom_blocks(context)))
     }
 
@@ -157,7 +157,8 @@ impl Group {
     #[cold]
     fn hibernate_with_followers(&mut self, context: &mut DiskContext) {
         let others: Vec<Member> = self
-            .membership
+            .members
+            .applied()
             .voters
             .iter()
             .filter(|voter| voter.replica != self.replica)
@@ -168,7 +169,7 @@ impl Group {
             context
                 .timely_beat(voter.disk)
                 .filter(|_| self.lease.last_answer(self.term(), voter.replica) >= Some(self.hibernation.woke_at))
-                .filter(|_| self.matched(voter.replica) == self.applied && self.is_live(context, voter.replica))
+                .filter(|_| self.matched(voter.replica) == self.applied.index() && self.is_live(context, voter.replica))
         };
         let beats: Option<Vec<Beat>> = others
             .iter()
@@ -177,7 +178,7 @@ impl Group {
             .collect();
         if beats.is_some_and(|beats| self.may_lead_idly(context, &beats)) {
             self.hibernate(context, &others);
-            self.tell_partners(context, Some(LogIndex(self.applied)));
+            self.tell_partners(context, Some(LogIndex(self.applied.index())));
         }
     }
 
@@ -190,7 +191,7 @@ impl Group {
         };
         self.hibernation.partners = partners.iter().map(partner).collect();
         self.hibernation.since = Some(context.beats.ticks);
-        self.fresh = false;
+        self.election.settle();
         context.beats.stop_ticks(self.spec.group);
     }
 
@@ -222,7 +223,7 @@ impl Group {
         let follows: bool =
             self.leader() == Some(notice.from) && self.term() == notice.term.get() && context.hears_beats(disk);
         if follows
-            && notice.last == Some(LogIndex(self.applied))
+            && notice.last == Some(LogIndex(self.applied.index()))
             && self.hibernation.awake_ticks == 0
             && self.is_settled()
         {
@@ -318,8 +319,13 @@ impl Group {
         if let Some(beat) = beat {
             self.hibernation.answered.push((replica, beat.answers));
             self.succession.note(replica, beat.fitness);
-            self.follower_space
-                .heard(replica, beat.room, (self.applied, self.applied), beat.answers, || true);
+            self.follower_space.heard(
+                replica,
+                beat.room,
+                (self.applied.index(), self.applied.index()),
+                beat.answers,
+                || true,
+            );
         }
     }
 }

@@ -84,7 +84,7 @@ impl Group {
                     return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
                 }
                 Some(revert) => EntryHeader::Attach {
-                    epoch: self.epoch.next(),
+                    epoch: self.attachment.epoch().next(),
                     holder: Revert {
                         target: revert.begun,
                         begun: self.last_proposed().index.next(),

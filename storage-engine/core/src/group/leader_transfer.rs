@@ -86,10 +86,11 @@ impl Group {
     /// Hands leadership to `to`; true if the attempt was started.
     pub(crate) fn transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         // A stalled leader applies nothing, and finishes nothing.
-        let is_settled: bool = self.leads_with_all_applied() && self.swap.is_none();
+        let is_settled: bool = self.leads_with_all_applied() && !self.members.is_swapping();
         let may_leave: bool = is_settled || (self.is_leader() && context.latency.is_stalled(context.now));
         let leads = may_leave && !self.is_transferring() && to != self.replica;
-        let reachable = self.membership.is_voter(to) && self.address(to).is_some_and(|disk| context.links.is_up(disk));
+        let reachable =
+            self.members.applied().is_voter(to) && self.address(to).is_some_and(|disk| context.links.is_up(disk));
         let active = self
             .node
             .raft
@@ -164,7 +165,7 @@ impl Group {
 
     /// Time passes: a leader hands over if another disk should lead.
     pub(super) fn tick_succession(&mut self, context: &mut DiskContext) {
-        if !self.is_leader() || self.membership.voters.len() == 1 {
+        if !self.is_leader() || self.members.applied().voters.len() == 1 {
             return;
         }
         let service_time: Duration = context.latency.steady_service_time();
@@ -176,7 +177,7 @@ impl Group {
             self.leave_stalled_disk(context);
         } else if self.reach.is_pinned(context.now) {
             // Somebody who does not reach the other replicas would not be served at all.
-        } else if context.avoids_leading {
+        } else if context.directives.avoids_leading() {
             self.hand_over_to_any(context);
         } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(context, is_faster) {
             tracing::warn!(group = %self.spec.group, ?service_time, "the disk is slow: transferring leadership");
@@ -195,7 +196,7 @@ impl Group {
         let fit = self
             .other_voters()
             .filter(|voter| self.is_fit(context, *voter, is_better));
-        let is_replaceable: bool = fit.count() > self.membership.voters.len() / 2;
+        let is_replaceable: bool = fit.count() > self.members.applied().voters.len() / 2;
         let has_tried: bool =
             wait >= STALLED_AFTER + context.config.timing.election_timeout() && !self.is_transferring();
         if (is_replaceable && has_tried) || context.latency.are_writes_hung(context.now) {
@@ -236,6 +237,6 @@ impl Group {
     /// not to vote for a while, which a restart keeps anyway ([`Group::may_vote`]), provided that the replica exists on the disk: it
     /// does once its present term is durable.
     pub(super) fn may_answer_at_once(&self, message: &Message) -> bool {
-        message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.term == self.durable_term
+        message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.term == self.persistence.durable_term()
     }
 }

@@ -13,7 +13,7 @@ use cairn_format::portion::{Portion, RowContent};
 
 use super::Group;
 use crate::disk::DiskContext;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::event::Supplied;
 use crate::map::{LocatedBlock, Missing, Slot};
@@ -81,7 +81,12 @@ impl Group {
     /// Whether an entry with placeholders may be proposed: no member that is connected would have to stop at it.
     pub(super) fn all_take_placeholders(&self, context: &mut DiskContext) -> bool {
         let mut all_do: bool = true;
-        for member in self.membership.all().filter(|member| member.replica != self.replica) {
+        for member in self
+            .members
+            .applied()
+            .all()
+            .filter(|member| member.replica != self.replica)
+        {
             all_do &= !context.links.is_up(member.disk) || self.takes_placeholders(context, member.replica);
         }
         all_do
@@ -111,7 +116,7 @@ impl Group {
 
     /// Whether the entry may still be applied here.
     pub(crate) fn awaits(&self, index: LogIndex) -> bool {
-        (self.applied + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
+        (self.applied.index() + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
     }
 
     /// The volume that this one was cloned from, also once it is flattened.
@@ -120,7 +125,7 @@ impl Group {
     }
 
     pub(crate) const fn applied(&self) -> u64 {
-        self.applied
+        self.applied.index()
     }
 
     /// Reads other versions that have the bytes of these listed blocks, which are this volume's or a clone's. A revert or a flattening

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
+use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
-use raft::eraftpb::{Entry, Message, MessageType};
-
-use super::members::{header_of, raft_entry};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 fn kind_of(kind: MessageType) -> Option<RaftKind> {
     Some(match kind {
@@ -141,8 +140,35 @@ fn continues(before: &Message, message: &Message) -> bool {
     appends && before.term == message.term && is_next && is_sound && fits
 }
 
+/// An entry in raft-rs's form, from its header.
+pub(super) fn raft_entry(index: u64, term: u64, header: &Bytes) -> Entry {
+    let mut entry = Entry::default();
+    entry.set_entry_type(if EntryHeader::is_members(header) {
+        EntryType::EntryConfChangeV2
+    } else {
+        EntryType::EntryNormal
+    });
+    entry.set_index(index);
+    entry.set_term(term);
+    entry.data = header.clone();
+    entry
+}
+
+/// The header of an entry that raft-rs holds: beside the data if this replica has just proposed a change.
+pub(super) fn header_of(entry: &Entry) -> &Bytes {
+    let is_proposed_change = entry.get_entry_type() == EntryType::EntryConfChangeV2 && !entry.context.is_empty();
+    if is_proposed_change {
+        &entry.context
+    } else {
+        &entry.data
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use cairn_api::ids::{DiskId, NodeId};
+    use cairn_format::member::{Member, MemberChange};
+
     use super::*;
 
     fn append(to: u64, index: u64, entries: &[u64]) -> Message {
@@ -192,5 +218,31 @@ mod tests {
         ] {
             assert_eq!(shape(&join_appends(messages.clone())), shape(&messages));
         }
+    }
+
+    #[test]
+    fn a_change_is_one_to_raft_wherever_its_entry_comes_from() {
+        let change = MemberChange::AddLearner(Member {
+            replica: ReplicaId(4),
+            node: NodeId::from_bytes([4; 16]),
+            disk: DiskId::from_bytes([4; 16]),
+        });
+        let header = EntryHeader::Members { change }.encode();
+        let stored = raft_entry(9, 6, &header);
+        assert_eq!(stored.get_entry_type(), EntryType::EntryConfChangeV2);
+        assert_eq!(header_of(&stored), &header);
+        let mut proposed = raft_entry(9, 6, &header);
+        proposed.data = Bytes::from_static(b"raft-rs's own form");
+        proposed.context = header.clone();
+        assert_eq!(header_of(&proposed), &header);
+        let write = EntryHeader::Attach {
+            epoch: cairn_api::ids::Epoch(1),
+            holder: NodeId::NIL,
+        };
+        assert_eq!(
+            raft_entry(9, 6, &write.encode()).get_entry_type(),
+            EntryType::EntryNormal
+        );
+        assert_eq!(raft_entry(9, 6, &Bytes::new()).get_entry_type(), EntryType::EntryNormal);
     }
 }

@@ -12,9 +12,10 @@ use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::{PeerEntry, RaftMessage, RepairSource};
 
 use super::Group;
+use super::storage::payload_blocks;
 use super::storage::{GroupLog, LogEntry};
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, HeldEntry, ReadPurpose};
 use crate::event::DiskFault;
@@ -68,8 +69,7 @@ impl Group {
         if places.is_empty() && held.is_empty() {
             return self.send_wire(context, message).then_some(0);
         }
-        self.fetch_last += 1;
-        let serial: u64 = self.fetch_last;
+        let serial: u64 = self.fetches.next_number();
         held.push_back(Held {
             serial,
             message,
@@ -160,12 +160,4 @@ impl Group {
             .iter_mut()
             .find(|held| held.serial == entry.serial)
     }
-}
-
-/// Blocks of payload that belong to an encoded header; none to Raft's own empty entry.
-pub(super) fn payload_blocks(header: &Bytes) -> Result<u32, ()> {
-    if header.is_empty() {
-        return Ok(0);
-    }
-    BlockCrcs::of_header(header).map(|crcs| crcs.count()).map_err(|_| ())
 }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::Group;
-use crate::disk::pager::{Arrival, PageRead};
+use crate::disk::page_read::PageRead;
+use crate::disk::pager::Arrival;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DiskFault, ReadRange};
 

@@ -67,8 +67,8 @@ impl Group {
             tag => points.iter().any(|own| own.tag == tag),
         };
         self.drop_points(context, dropped);
-        let is_incomplete: bool =
-            cairn_api::history::is_rewriting(self.holder) || self.map.base().is_some_and(|base| base.is_backup());
+        let is_incomplete: bool = cairn_api::history::is_rewriting(self.attachment.holder())
+            || self.map.base().is_some_and(|base| base.is_backup());
         if !is_incomplete && !is_redundant {
             self.wake(context);
         }
@@ -92,7 +92,7 @@ impl Group {
     pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
         if self.map.snapshot_count() == 0
             || !self.leads_with_all_applied()
-            || self.applied < self.history.points_dropped_at
+            || self.applied.index() < self.history.points_dropped_at
             || self.map.points().next().is_none()
         {
             return;

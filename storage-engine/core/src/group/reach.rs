@@ -123,7 +123,7 @@ impl Group {
         if silent.is_empty() {
             self.reach.answers = 0;
         }
-        if timely.len() >= self.membership.voters.len() / 2 {
+        if timely.len() >= self.members.applied().voters.len() / 2 {
             self.reach.late_since = None;
         } else if context.now.since(*self.reach.late_since.get_or_insert(context.now))
             >= context.config.timing.election_timeout() * LATE_TIMEOUTS_MAX
@@ -186,7 +186,7 @@ impl Group {
 
     /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
     pub(super) fn ask_to_lead(&mut self, context: &mut DiskContext, sake: ReplicaId) {
-        let is_able: bool = !context.draining && !context.latency.is_stalled(context.now);
+        let is_able: bool = !context.directives.is_draining() && !context.latency.is_stalled(context.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.replica)
             && is_able
             && context.now >= self.reach.next_request

@@ -26,7 +26,7 @@ use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::RepairOutcome;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::{DiskContext, Origin, ReadPurpose, blocks_match};
 use crate::event::DiskFault;
 use crate::map::locate::{Located, PageAt};
@@ -109,7 +109,7 @@ impl Group {
             context.throttle.volume_read(context.now);
         }
         if self.serves_snapshot_alone(context, origin, query) {
-            return self.answer(context, origin, query, self.applied);
+            return self.answer(context, origin, query, self.applied.index());
         }
         let may_read_early = self.is_leader() && mutated!(context.seeded, ReadsBeforeOwnTerm);
         if !self.leads_with_all_applied() && !may_read_early {
@@ -156,7 +156,7 @@ impl Group {
             .unapplied_write_to(context, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current
-            && !is_rewriting(self.holder)
+            && !is_rewriting(self.attachment.holder())
             && self.leads_with_all_applied()
             && context.now < self.lease_end(context)?;
         may_read.then(|| self.map.locate(lba, blocks, page))?
@@ -181,7 +181,7 @@ impl Group {
         match query {
             Query::Barrier => self.external_barrier(context, index, origin),
             Query::Reservations => {
-                let table: Vec<u8> = self.reservations.clone();
+                let table: Vec<u8> = self.attachment.reservations().to_vec();
                 context.reply(self.spec.group, origin, GatewayResult::Reservations(table));
             }
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
@@ -204,7 +204,7 @@ impl Group {
                 let group = self.spec.group;
                 let read = MapRead { group, origin, query };
                 if self.map.base().is_some() {
-                    return context.map_reads.push_back(read);
+                    return context.mailbox.post_map_read(read);
                 }
                 let shown = self.shown(&BTreeMap::new(), query);
                 self.answer_with(context, read, shown);
@@ -311,7 +311,7 @@ impl Group {
         if self.reads.confirming.is_empty() {
             return;
         }
-        let applied = self.applied;
+        let applied = self.applied.index();
         let is_due = |waiting: &Confirming| waiting.index.is_some_and(|index| index <= applied);
         let (due, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirming).into_iter().partition(is_due);
         self.reads.confirming = waiting;
@@ -356,7 +356,7 @@ impl Group {
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
             return match self.revert() {
-                None if is_standby(self.holder) => {
+                None if is_standby(self.attachment.holder()) => {
                     Err(BlockError::Io("the volume is a standby: read a snapshot".to_owned()))
                 }
                 None => Ok(self.map.now()),

@@ -8,7 +8,7 @@ use cairn_format::peer::{PeerMessage, RepairRefusal, RepairRequest, RepairSource
 use super::{Group, LogEntry};
 use crate::disk::DiskContext;
 use crate::disk::postponed::Postponed;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::serve::{LostBlock, entry_places};
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::map::Slot;
@@ -74,7 +74,7 @@ impl Group {
     /// The first applied command of the meta group from an index on, with the place and the checksums of its payload.
     pub(crate) fn command_from(&self, first: u64) -> Option<(u64, RepairSource, u64, Vec<u32>)> {
         let store = self.node.store();
-        let applied = first.max(store.truncated() + 1)..=self.applied * u64::from(self.is_external());
+        let applied = first.max(store.truncated() + 1)..=self.applied.index() * u64::from(self.is_external());
         applied.into_iter().find_map(|index| {
             let entry: &LogEntry = store.get(index)?;
             let crcs: Vec<u32> = BlockCrcs::of_header(&entry.header).ok()?.iter().collect();

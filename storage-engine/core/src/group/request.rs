@@ -3,20 +3,17 @@
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;
-use cairn_api::client::{ClientId, is_standby};
-use cairn_api::history::is_rewriting;
-use cairn_api::ids::{DiskId, Epoch, LogIndex, NodeId, ReplicaId, Term};
+use cairn_api::ids::{Epoch, LogIndex, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
-use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, EntryId, LBA_END_MAX};
-use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
+use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, LBA_END_MAX};
+use cairn_format::peer::{GatewayOp, GatewayResult};
 
-use super::early_ack::ClientWrite;
-use super::{Group, Proposal};
+use super::Group;
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply, term_of};
+use crate::event::{CommandError, CommandId, CommandReply};
 use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
@@ -28,10 +25,10 @@ pub(crate) const PROBE: ReplicaId = ReplicaId(0);
 impl Group {
     /// Tells a gateway that knows the members of `revision` of newer ones.
     pub(crate) fn tell_members(&self, context: &mut DiskContext, origin: Origin, revision: LogIndex) {
-        if revision < self.membership.revision {
+        if revision < self.members.applied().revision {
             let members = GatewayResult::Members {
-                revision: self.membership.revision,
-                voters: self.membership.voters.clone(),
+                revision: self.members.applied().revision,
+                voters: self.members.applied().voters.clone(),
             };
             context.reply(self.spec.group, origin.unasked(), members);
         }
@@ -106,13 +103,6 @@ impl Group {
         }
     }
 
-    fn keep_alive(&mut self, context: &DiskContext, origin: Origin, epoch: Epoch) {
-        if self.is_leader() && epoch == self.epoch {
-            self.holder_heard = context.now;
-            self.holder_at = Some(origin.unasked());
-        }
-    }
-
     /// Moves leadership to the replica of the node that uses the volume, or to one that a gateway reaches.
     fn prefer(&mut self, context: &mut DiskContext, origin: Origin, to: ReplicaId) {
         if !self.is_leader() {
@@ -125,16 +115,10 @@ impl Group {
             // The gateway cannot see those links. One of an earlier release takes this answer like any other.
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        // Leadership follows the writer: a reader elsewhere does not pull it away from a live holder.
-        let is_holder = self.member(to).is_some_and(|member| member.node == self.holder);
-        let is_holder = is_holder || self.holder_at == Some(origin.unasked());
         // A gateway knows whether its own disk should lead, but not whether another one in its zone should.
         let is_own_disk: bool = matches!(origin, Origin::Peer(disk, _) if self.address(to) == Some(disk));
         let is_able: bool = is_own_disk || self.would_lead(context, to);
-        if is_able
-            && (is_holder || self.holder.is_nil() || !self.is_holder_alive(context))
-            && !self.reach.is_pinned(context.now)
-        {
+        if is_able && self.may_attract_leader(context, origin, to) && !self.reach.is_pinned(context.now) {
             self.transfer(context, to);
         }
         context.reply(self.spec.group, origin, GatewayResult::Done);
@@ -190,10 +174,10 @@ impl Group {
         if !self.may_propose(context, origin) {
             return;
         }
-        if epoch < self.epoch && !mutated!(context.seeded, EpochUnchecked) {
+        if epoch < self.attachment.epoch() && !mutated!(context.seeded, EpochUnchecked) {
             // Epochs only rise: it would be refused when applied.
             let error = BlockError::Fenced {
-                current: self.epoch.get(),
+                current: self.attachment.epoch().get(),
             };
             return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
         }
@@ -223,174 +207,8 @@ impl Group {
         if let Some(refusal) = self.refuse_zeros(context, header) {
             return context.reply(self.spec.group, origin, refusal);
         }
-        self.holder_heard = context.now;
+        self.attachment.hear_holder(context.now);
         self.propose(context, origin, header, payload);
-    }
-
-    /// Whether this replica can take proposals now; if not, the origin is told.
-    pub(super) fn may_propose(&self, context: &mut DiskContext, origin: Origin) -> bool {
-        if !self.is_leader() {
-            self.refuse_not_leading(context, origin);
-            return false;
-        }
-        if self.is_transferring() || context.latency.are_writes_hung(context.now) {
-            context.reply(self.spec.group, origin, GatewayResult::Retry);
-            return false;
-        }
-        true
-    }
-
-    pub(super) fn propose(&mut self, context: &mut DiskContext, origin: Origin, header: &EntryHeader, payload: Bytes) {
-        let bytes: u64 = payload.len() as u64;
-        if self.append(context, header, payload) {
-            self.note_proposal(context, origin, bytes, ClientWrite::of(header));
-        } else {
-            context.reply(self.spec.group, origin, GatewayResult::Retry);
-        }
-    }
-
-    /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
-    pub(super) fn append(&mut self, context: &mut DiskContext, header: &EntryHeader, payload: Bytes) -> bool {
-        if let Err(error) = self.node.propose(Vec::new(), header.encode().into()) {
-            tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
-            return false;
-        }
-        if !payload.is_empty() {
-            let entry: EntryId = self.last_proposed();
-            self.follower_space
-                .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
-            self.convergence.written(context, payload.len() as u64);
-            self.stage(context, entry, payload);
-        }
-        true
-    }
-
-    /// Remembers who waits for the entry that raft-rs has just appended.
-    pub(super) fn note_proposal(
-        &mut self,
-        context: &DiskContext,
-        origin: Origin,
-        bytes: u64,
-        write: Option<ClientWrite>,
-    ) -> EntryId {
-        let entry = self.last_proposed();
-        self.proposal_bytes += bytes;
-        self.proposals.insert(
-            entry.index.get(),
-            Proposal {
-                term: entry.term.get(),
-                origin,
-                since: context.now,
-                bytes,
-                write,
-            },
-        );
-        entry
-    }
-
-    /// The entry that raft-rs has just appended.
-    pub(super) fn last_proposed(&self) -> EntryId {
-        EntryId {
-            index: LogIndex(self.node.raft.raft_log.last_index()),
-            term: Term(self.term()),
-        }
-    }
-
-    fn attach(
-        &mut self,
-        context: &mut DiskContext,
-        origin: Origin,
-        holder: NodeId,
-        mode: AttachMode,
-        requester: NodeId,
-    ) {
-        if !self.may_propose(context, origin) {
-            return;
-        }
-        if !self.leads_with_all_applied() {
-            // Only then is the holder that is known here the one that rules.
-            return context.reply(self.spec.group, origin, GatewayResult::Retry);
-        }
-        let refusal = self.refuse_attachment(context, holder, mode, requester);
-        match refusal {
-            Some(error) => context.reply(self.spec.group, origin, GatewayResult::Failed(error)),
-            None => {
-                if mode != AttachMode::Resume && ClientId::of_holder(holder).is_some() {
-                    self.holder_heard = context.now;
-                }
-                let header = EntryHeader::Attach {
-                    epoch: self.epoch.next(),
-                    holder,
-                };
-                self.propose(context, origin, &header, Bytes::new());
-            }
-        }
-    }
-
-    /// Why the volume may not pass to `holder`, if so. A client that named itself and holds the volume gives way to itself in a later
-    /// generation, alive or not, and never to an earlier one. What was granted already is granted again: its reply was lost.
-    fn refuse_attachment(
-        &self,
-        context: &DiskContext,
-        holder: NodeId,
-        mode: AttachMode,
-        requester: NodeId,
-    ) -> Option<BlockError> {
-        let is_own = self.holder == requester || (self.holder == holder && !holder.is_nil());
-        let [present, asking] = [self.holder, requester].map(ClientId::of_holder);
-        let (gives_way, is_outdated) = match (present, asking) {
-            (Some(present), Some(asking)) => (present.precedes(asking), asking.precedes(present)),
-            _ => (false, false),
-        };
-        let fenced = BlockError::Fenced {
-            current: self.epoch.get(),
-        };
-        match mode {
-            AttachMode::Force | AttachMode::Take
-                if self.revert().is_some() && !mutated!(context.seeded, AttachesDuringRevert) =>
-            {
-                Some(BlockError::Busy {
-                    holder: self.holder.to_string(),
-                })
-            }
-            AttachMode::Resume if is_standby(self.holder) => (!is_own).then_some(fenced),
-            _ if is_standby(self.holder) => (!is_standby(holder)).then(|| BlockError::Busy {
-                holder: self.holder.to_string(),
-            }),
-            AttachMode::Force => None,
-            _ if is_own || gives_way => None,
-            AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
-            AttachMode::Take if is_outdated => Some(fenced),
-            AttachMode::Take if !self.holder.is_nil() && self.is_holder_alive(context) => Some(BlockError::Busy {
-                holder: self.holder.to_string(),
-            }),
-            AttachMode::Take => None,
-        }
-    }
-
-    fn is_holder_alive(&self, context: &DiskContext) -> bool {
-        let disk: DiskId = match self.holder_at {
-            Some(Origin::Peer(disk, _)) => disk,
-            _ => context.config.disk,
-        };
-        // Only the catalogue ends a shared attachment, which may have no connection for days.
-        term_of(self.holder).is_some()
-            || !context.is_overdue(disk, self.holder_heard, context.config.timing.holder_timeout)
-    }
-
-    fn detach(&mut self, context: &mut DiskContext, origin: Origin, epoch: Epoch) {
-        if !self.may_propose(context, origin) {
-            return;
-        }
-        if epoch != self.epoch || is_rewriting(self.holder) {
-            // Another attachment rules by now: there is nothing to give back.
-            return context.reply(self.spec.group, origin, GatewayResult::Done);
-        }
-        let header = EntryHeader::Attach {
-            epoch: epoch.next(),
-            holder: NodeId::NIL,
-        };
-        self.propose(context, origin, &header, Bytes::new());
     }
 
     /// Makes the volume larger. Requests are held to what is *applied*: an entry for a block beyond the old end follows the

@@ -33,7 +33,7 @@ use cairn_format::lost::{CRC_UNKNOWN, placeholder};
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
-use super::members::header_of;
+use super::message::header_of;
 use crate::disk::base::{Shown, ShownContent};
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
@@ -110,7 +110,7 @@ impl Group {
                 self.demand.lost.insert(*chunk, context.now.after(LOST_TIME));
                 Ok(Some(GatewayResult::Done))
             }
-            RestoreStep::Complete { generation, .. } if *generation != self.membership.generation() => {
+            RestoreStep::Complete { generation, .. } if *generation != self.members.applied().generation() => {
                 let reason: String = format!("group {group} was salvaged during its restore");
                 return context.end_command(id, Err(CommandError::Refused(reason)));
             }
@@ -167,8 +167,8 @@ impl Group {
         match standby {
             None => self.supply(context, origin, &[piece], crcs),
             Some(_) if !self.leads_with_all_applied() => Ok(Some(GatewayResult::Retry)),
-            Some(holder) if holder != self.holder => Ok(Some(GatewayResult::Failed(BlockError::Fenced {
-                current: self.epoch.get(),
+            Some(holder) if holder != self.attachment.holder() => Ok(Some(GatewayResult::Failed(BlockError::Fenced {
+                current: self.attachment.epoch().get(),
             }))),
             Some(_) => {
                 self.write(context, origin, &self.header_for(&piece, crcs), piece.data);
@@ -237,7 +237,7 @@ impl Group {
     }
 
     fn header_for(&self, piece: &Supplied, crcs: Checksums) -> EntryHeader {
-        let (epoch, lba) = (self.epoch, Lba(piece.blocks.start));
+        let (epoch, lba) = (self.attachment.epoch(), Lba(piece.blocks.start));
         match piece.data.is_empty() {
             true => EntryHeader::Zero {
                 epoch,
@@ -265,7 +265,8 @@ impl Group {
             next.is_some_and(|piece| piece.blocks.start < first + blocks)
         };
         let (stored, unstable) = (self.node.store(), self.node.raft.raft_log.unstable_entries());
-        (self.applied + 1..=stored.last()).any(|index| stored.get(index).is_none_or(|entry| touches(&entry.header)))
+        (self.applied.index() + 1..=stored.last())
+            .any(|index| stored.get(index).is_none_or(|entry| touches(&entry.header)))
             || unstable.iter().map(header_of).any(touches)
     }
 }

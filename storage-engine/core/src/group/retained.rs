@@ -51,7 +51,9 @@ impl Group {
                 return;
             }
             let kept = entries.clone().filter_map(|index| self.node.store().get(index));
-            context.retained_bytes += *charge.insert(kept.map(|entry| entry.payload.len()).sum());
+            context
+                .tallies
+                .retain(*charge.insert(kept.map(|entry| entry.payload.len()).sum()));
         }
     }
 
@@ -63,8 +65,8 @@ impl Group {
         }
         self.charge_retained(context);
         while let Some((entries, charge)) = self.followers.retained.front() {
-            let is_affordable: bool =
-                charge.is_none() || context.retained_bytes <= context.config.limits.receive_bytes_max / BUDGET_PART;
+            let is_affordable: bool = charge.is_none()
+                || context.tallies.retained_bytes() <= context.config.limits.receive_bytes_max / BUDGET_PART;
             if is_affordable && self.is_awaited(entries) {
                 return;
             }
@@ -77,7 +79,7 @@ impl Group {
         let Some((entries, bytes)) = self.followers.retained.pop_front() else {
             return false;
         };
-        context.retained_bytes -= bytes.unwrap_or(0);
+        context.tallies.release(bytes.unwrap_or(0));
         self.node.mut_store().release_payload(entries);
         true
     }

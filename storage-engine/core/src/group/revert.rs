@@ -67,11 +67,11 @@ pub(super) struct WriteBack {
 
 impl Group {
     pub(super) fn revert(&self) -> Option<Revert> {
-        Revert::of_holder(self.holder)
+        Revert::of_holder(self.attachment.holder())
     }
 
     fn attempt(&self) -> (u64, Epoch) {
-        (self.term(), self.epoch)
+        (self.term(), self.attachment.epoch())
     }
 
     fn progress(&self) -> Option<&Reverting> {
@@ -98,7 +98,7 @@ impl Group {
         self.revert().is_some()
             && self.leads_with_all_applied()
             && !self.is_transferring()
-            && !context.draining
+            && !context.directives.is_draining()
             && self
                 .progress()
                 .is_none_or(|state| !state.is_ending && context.now >= state.not_before)
@@ -128,7 +128,7 @@ impl Group {
             state.is_ending = self.append(
                 context,
                 &EntryHeader::Attach {
-                    epoch: self.epoch.next(),
+                    epoch: self.attachment.epoch().next(),
                     holder: NodeId::NIL,
                 },
                 Bytes::new(),
@@ -141,7 +141,7 @@ impl Group {
     }
 
     fn propose_ready(&mut self, context: &mut DiskContext, state: &mut Reverting) -> Result<(), Missing> {
-        state.proposed.retain(|(index, _)| *index > self.applied);
+        state.proposed.retain(|(index, _)| *index > self.applied.index());
         let mut unapplied: u64 = state.proposed.iter().map(|(_, blocks)| blocks).sum();
         while let Some((header, payload)) = state.ready.front()
             && state.proposed.len() < ENTRIES_MAX
@@ -225,7 +225,7 @@ impl Group {
                     let allocate: bool = matches!(zeros, ShownContent::Zeros(Allocation::Zero));
                     state.ready.push_back((
                         EntryHeader::Zero {
-                            epoch: self.epoch,
+                            epoch: self.attachment.epoch(),
                             lba: shown.lba,
                             blocks: shown.blocks,
                             allocate,

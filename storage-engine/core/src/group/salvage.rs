@@ -24,7 +24,7 @@ use cairn_format::member::{MemberChange, Salvage};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
-use super::members::raft_entry;
+use super::message::raft_entry;
 use crate::disk::DiskContext;
 use crate::disk::postponed::Postponed;
 use crate::event::{Command, CommandError, CommandId, CommandReply};
@@ -33,21 +33,47 @@ use crate::mutation::mutated;
 /// Who sends the entry, as far as raft-rs knows: no replica has this id, so the answer goes nowhere.
 const NOBODY: ReplicaId = ReplicaId(u64::MAX);
 
+/// The commands whose salvages are in progress.
+#[derive(Default)]
+pub(super) struct Salvaging {
+    /// Its entry is on its way to the disk.
+    persisting: Option<CommandId>,
+    /// It waits for the rollback of a transfer.
+    waiting: Option<CommandId>,
+}
+
+impl Salvaging {
+    pub(super) const fn is_persisting(&self) -> bool {
+        self.persisting.is_some()
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.persisting.is_none() && self.waiting.is_none()
+    }
+
+    /// The replica is dropped, and its entry may or may not become durable.
+    pub(super) fn abandon(&mut self, context: &mut DiskContext) {
+        if let Some(id) = self.persisting.take() {
+            context.end_command(id, Err(CommandError::Uncertain));
+        }
+    }
+}
+
 impl Group {
     /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
     pub(super) fn salvage(&mut self, context: &mut DiskContext, id: CommandId, mut salvage: Salvage) {
-        self.salvage_waiting.take_if(|waiting| *waiting == id);
+        self.salvaging.waiting.take_if(|waiting| *waiting == id);
         if let Some(reason) = self.refuse_salvage(&salvage) {
             return context.end_command(id, Err(CommandError::Refused(reason)));
         }
         self.carrying.is_fenced = false;
-        if self.membership.generation() == salvage.generation {
+        if self.members.applied().generation() == salvage.generation {
             return context.end_command(id, Ok(CommandReply::Done));
         }
         if self.map.transfer().is_some() {
             // Rolled back first, so that a start never has to do all of that before it can apply the entry.
             self.abandon_transfer(context);
-            if *self.salvage_waiting.get_or_insert(id) != id {
+            if *self.salvaging.waiting.get_or_insert(id) != id {
                 let reason: String = format!(
                     "replica {} is rolling an unfinished rebuild back: ask again",
                     self.replica
@@ -78,7 +104,7 @@ impl Group {
         (message.index, message.log_term, message.commit) = (last, last_term, last + 1);
         message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
         tracing::warn!(group = %self.spec.group, last, generation = salvage.generation, "salvaging: this replica goes on alone");
-        self.salvaging = Some(id);
+        self.salvaging.persisting = Some(id);
         self.step_raft(message);
         self.step_down();
     }
@@ -89,13 +115,13 @@ impl Group {
             Some(format!(
                 "replica {replica} of group {group} is not the volume's replica that is to be salvaged"
             ))
-        } else if self.membership.generation() > salvage.generation {
+        } else if self.members.applied().generation() > salvage.generation {
             Some(format!("group {group} was salvaged again since"))
-        } else if self.floor.is_some() {
+        } else if self.is_renewed() {
             Some(format!(
                 "replica {replica} of group {group} has discarded its data for a rebuild"
             ))
-        } else if self.salvaging.is_some() || self.is_installing() {
+        } else if self.salvaging.persisting.is_some() || self.is_installing() {
             Some(format!("replica {replica} of group {group} is busy: ask again"))
         } else {
             None
@@ -104,8 +130,8 @@ impl Group {
 
     /// The entry is applied: the survivor leads.
     pub(super) fn finish_salvage(&mut self, context: &mut DiskContext) {
-        let is_applied: bool = self.applied == self.node.raft.raft_log.last_index();
-        if let Some(id) = self.salvaging.take_if(|_| is_applied) {
+        let is_applied: bool = self.applied.index() == self.node.raft.raft_log.last_index();
+        if let Some(id) = self.salvaging.persisting.take_if(|_| is_applied) {
             self.campaign();
             context.end_command(id, Ok(CommandReply::Done));
         }

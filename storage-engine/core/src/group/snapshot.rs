@@ -84,7 +84,7 @@ impl Group {
     }
 
     fn propose_after_revert(&mut self, context: &mut DiskContext, id: CommandId, header: &EntryHeader) {
-        if super::history::must_wait(header, &self.map, self.holder) {
+        if super::history::must_wait(header, &self.map, self.attachment.holder()) {
             return context.end_command(
                 id,
                 Err(CommandError::Refused("the volume is being reverted".to_owned())),

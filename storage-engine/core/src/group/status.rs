@@ -11,12 +11,16 @@ use crate::in_flight::Load;
 impl Group {
     /// The state of the replica, for people.
     pub(crate) fn status(&self, context: &DiskContext) -> GroupStatus {
-        let others = self.membership.all().filter(|member| member.replica != self.replica);
+        let others = self
+            .members
+            .applied()
+            .all()
+            .filter(|member| member.replica != self.replica);
         let matched = |member: &Member| (member.replica, LogIndex(self.matched(member.replica)));
         GroupStatus {
             spec: self.spec.clone(),
-            membership: self.membership.clone(),
-            durable_revision: self.durable_revision,
+            membership: self.members.applied().clone(),
+            durable_revision: self.members.durable_revision(),
             replica: self.replica,
             role: match self.node.raft.state {
                 StateRole::Leader => Role::Leader,
@@ -26,12 +30,12 @@ impl Group {
             leader: self.leader(),
             term: Term(self.term()),
             committed: LogIndex(self.node.raft.raft_log.committed),
-            applied: LogIndex(self.applied),
+            applied: LogIndex(self.applied.index()),
             last: LogIndex(self.node.raft.raft_log.last_index()),
             last_term: Term(self.node.raft.raft_log.last_term()),
-            is_discarded: self.floor.is_some(),
-            epoch: self.epoch,
-            holder: self.holder,
+            is_discarded: self.is_renewed(),
+            epoch: self.attachment.epoch(),
+            holder: self.attachment.holder(),
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),
@@ -47,7 +51,7 @@ impl Group {
             is_disk_busy: context.throttle.are_volumes_used(context.now),
             behind: self.staying_behind(context.now),
             backlogs: self.backlogs(context),
-            is_slowing_writes: self.convergence.is_slowing(context.now),
+            is_slowing_writes: self.catch_up.is_slowing(context.now),
             silent: self.silent(context),
             matched: if self.is_leader() {
                 others.map(matched).collect()

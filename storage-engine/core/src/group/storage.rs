@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_api::units::BLOCK_BYTES;
+use cairn_format::entry::BlockCrcs;
 use cairn_format::entry::EntryId;
 use cairn_format::member::Member;
 use cairn_format::volume_state::VolumeState;
@@ -17,8 +18,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::catch_up::{membership_of, snapshot};
-use super::members::raft_entry;
-use super::outbox::payload_blocks;
+use super::message::raft_entry;
 use super::payload_sums::PayloadSums;
 use crate::membership::Membership;
 
@@ -533,6 +533,14 @@ impl Storage for GroupLog {
             _ => Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable)),
         }
     }
+}
+
+/// Blocks of payload that belong to an encoded header; none to Raft's own empty entry.
+pub(super) fn payload_blocks(header: &Bytes) -> Result<u32, ()> {
+    if header.is_empty() {
+        return Ok(0);
+    }
+    BlockCrcs::of_header(header).map(|crcs| crcs.count()).map_err(|_| ())
 }
 
 #[cfg(test)]

@@ -22,10 +22,10 @@ impl Group {
         let log = self.node.store();
         let begins = log.last_in(is_before).max(log.truncated());
         assert!(
-            begins <= self.applied || self.is_external(),
+            begins <= self.applied.index() || self.is_external(),
             "group {}: entry {begins} is not applied ({}) and would be cut off",
             self.spec.group,
-            self.applied
+            self.applied.index()
         );
         let term = log.term_at(begins).unwrap_or(BASE);
         let hard_state = log.hard_state();
@@ -35,22 +35,22 @@ impl Group {
             created_base: self.spec.base,
             created_members: self.spec.members.clone(),
             replica: self.replica,
-            voters: self.membership.voters.clone(),
-            learners: self.membership.learners.clone(),
-            revision: self.membership.revision,
-            replica_last: self.membership.replica_last,
-            epoch: self.epoch,
-            holder: self.holder,
-            reservations: self.reservations.clone(),
+            voters: self.members.applied().voters.clone(),
+            learners: self.members.applied().learners.clone(),
+            revision: self.members.applied().revision,
+            replica_last: self.members.applied().replica_last,
+            epoch: self.attachment.epoch(),
+            holder: self.attachment.holder(),
+            reservations: self.attachment.reservations().to_vec(),
             applied: EntryId {
-                index: LogIndex(self.applied),
-                term: Term(self.applied_term),
+                index: LogIndex(self.applied.index()),
+                term: Term(self.applied.term()),
             },
             hard_state: TableHardState {
                 term: Term(hard_state.term),
                 vote: ReplicaId(hard_state.vote),
                 // Of what is committed beyond that, not everything may be durable here yet.
-                commit: LogIndex(self.applied),
+                commit: LogIndex(self.applied.index()),
             },
             begins_behind: EntryId {
                 index: LogIndex(begins),
@@ -86,7 +86,8 @@ impl Group {
 
     /// What a checkpoint stores of a replica that receives a state or waits for one.
     pub(crate) fn catching_up(&self) -> Option<CatchingUp> {
-        let (floor, transfer): (Option<EntryId>, Option<Transfer>) = (self.floor, self.map.transfer().copied());
+        let (floor, transfer): (Option<EntryId>, Option<Transfer>) =
+            (self.catch_up.floor(), self.map.transfer().copied());
         (floor.is_some() || transfer.is_some()).then_some(CatchingUp {
             group: self.spec.group,
             floor,
@@ -98,7 +99,7 @@ impl Group {
     pub(crate) fn oldest_frame_needed(&self) -> Option<u64> {
         self.node
             .store()
-            .frame_behind(self.applied.max(self.node.store().truncated()))
+            .frame_behind(self.applied.index().max(self.node.store().truncated()))
     }
 
     /// The frame with the first entry that another replica lacks, if this one leads and the log is what that replica will get it from.
@@ -144,7 +145,7 @@ impl Group {
         for run in payloads(self.node.store(), BASE, self.counted_to.min(upto)) {
             context.segments.gone(run);
         }
-        context.wants_checkpoint = true;
+        context.checkpoint_needs.request();
     }
 
     /// What became garbage is no longer counted.
@@ -156,10 +157,10 @@ impl Group {
             }
         }
         context.pager.weigh(&mut self.map);
-        if self.mark.is_some() {
+        if self.catch_up.has_mark() {
             self.yield_space(context, true);
         }
-        if self.map.transfer().is_some() || self.mark.is_some() || context.ledger.has_surplus() {
+        if self.map.transfer().is_some() || self.catch_up.has_mark() || context.ledger.has_surplus() {
             self.book_transfer(context);
         }
     }
@@ -171,7 +172,7 @@ impl Group {
 
     /// The replica is gone from this disk: what it named is garbage.
     pub(crate) fn discard(&mut self, context: &mut DiskContext) {
-        context.wants_checkpoint |= self.catching_up().is_some();
+        context.checkpoint_needs.request_if(self.catching_up().is_some());
         for run in self.counted_payloads() {
             context.segments.gone(run);
         }

@@ -35,9 +35,9 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::RepairSource;
 
-use super::outbox::payload_blocks;
+use super::storage::payload_blocks;
 use super::{Group, Location};
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
@@ -94,12 +94,12 @@ impl Group {
             && self.uncommitted.written.is_none()
             && context.now >= self.uncommitted.next;
         // A leader commits what it has soon, or leads no more.
-        let is_quiet = !self.is_leader() && !self.is_installing() && self.persists.is_empty();
+        let is_quiet = !self.is_leader() && !self.is_installing() && self.persistence.is_idle();
         if !(may_begin && is_quiet && self.holds_log(context)) {
             return;
         }
         let store = self.node.store();
-        let (first, last) = (self.applied + 1, store.last());
+        let (first, last) = (self.applied.index() + 1, store.last());
         let Some(last_term) = store.term_at(last) else { return };
         self.uncommitted.serial_last += 1;
         tracing::info!(group = %self.spec.group, first, last, "uncommitted entries hold the disk's log: rewriting them");
@@ -119,7 +119,7 @@ impl Group {
     /// Whether nothing but uncommitted entries keeps so much of the log that it is worth writing them anew.
     fn holds_log(&self, context: &DiskContext) -> bool {
         let log = &context.log;
-        let is_waiting = self.node.raft.raft_log.committed == self.applied;
+        let is_waiting = self.node.raft.raft_log.committed == self.applied.index();
         let Some(oldest) = self.oldest_frame_needed().filter(|_| is_waiting) else {
             return false;
         };
@@ -132,13 +132,14 @@ impl Group {
         // A damaged header has to leave the log, whatever that costs.
         let holds_damage: bool = held > 0
             && context
-                .damaged_frame
+                .checkpoint_needs
+                .damaged_frame()
                 .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
         if held <= held_max && !holds_damage {
             return false;
         }
         let store = self.node.store();
-        let entries = (self.applied + 1..=store.last()).filter_map(|index| store.get(index));
+        let entries = (self.applied.index() + 1..=store.last()).filter_map(|index| store.get(index));
         let blocks: u64 = entries
             .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
             .sum();
@@ -314,7 +315,9 @@ impl Group {
         }
         // What was applied meanwhile is where its map says.
         let copies = (over.first..).zip(over.places);
-        store.replace_places(copies.filter(|(index, _)| *index > self.applied));
-        context.wants_checkpoint |= context.log.free_segments_count() <= context.ledger.low();
+        store.replace_places(copies.filter(|(index, _)| *index > self.applied.index()));
+        context
+            .checkpoint_needs
+            .request_if(context.log.free_segments_count() <= context.ledger.low());
     }
 }

@@ -26,8 +26,9 @@ use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
 
-use super::outbox::{Held, payload_blocks};
+use super::outbox::Held;
 use super::retained::Retained;
+use super::storage::payload_blocks;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::DiskContext;
 use crate::disk::send_queue::SEND_BYTES_MAX;
@@ -128,7 +129,7 @@ impl Group {
                 sent: VecDeque::new(),
                 sent_bytes: 0,
                 held: VecDeque::new(),
-                heard: self.started,
+                heard: self.election.started(),
                 is_paced: false,
                 is_waiting: false,
                 turn_bytes: 0,
@@ -374,7 +375,7 @@ impl Group {
         }
         if !wire.reject {
             let bytes: usize = follower.release(context, index);
-            self.convergence.delivered(from, bytes as u64);
+            self.catch_up.delivered(from, bytes as u64);
         }
         let (before, made): (Option<Position>, usize) = (self.position(from), self.node.raft.msgs.len());
         self.step_raft(message);

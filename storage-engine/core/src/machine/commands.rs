@@ -92,7 +92,7 @@ impl Running {
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, context| group.hold(context, id, ask)),
             Command::Restore(group, step) => {
-                self.for_group(id, group, |group, context| group.restore(context, id, step))
+                self.for_group(id, group, |group, context| group.restore(context, id, step));
             }
             Command::Repair(group, step) => self.repair(id, group, step),
             Command::History(group, step) => self.history(id, group, step),
@@ -214,11 +214,11 @@ impl Running {
             Command::CountGroups => CommandReply::Count(self.groups.len() + self.lost.len()),
             Command::TakeActive => CommandReply::Active(self.context.beats.take_active()),
             Command::AvoidLeading(avoids) => {
-                self.context.avoids_leading = *avoids;
+                self.context.directives.avoid_leading(*avoids);
                 CommandReply::Done
             }
             Command::LimitRebuilds(limit) => {
-                self.context.are_rebuilds_paused = *limit == RebuildLimit::Paused;
+                self.context.directives.pause_rebuilds(*limit == RebuildLimit::Paused);
                 let rate: u64 = match limit {
                     RebuildLimit::BytesPerSecond(rate) => rate.get(),
                     RebuildLimit::Unlimited | RebuildLimit::Paused => 0,
@@ -229,7 +229,7 @@ impl Running {
                 CommandReply::Done
             }
             Command::SetZone(nodes) => {
-                self.context.zone.clone_from(nodes);
+                self.context.directives.set_zone(nodes);
                 CommandReply::Done
             }
             Command::Space => CommandReply::Space(self.context.space_status()),
@@ -394,7 +394,7 @@ impl Running {
                 self.created.insert(number, self.context.log.push(created));
                 group.remember(&mut self.context);
                 // What the log holds of the old state, and of what was received beside it, can go.
-                self.context.wants_checkpoint = true;
+                self.context.checkpoint_needs.request();
                 group.offered(&mut self.context, from, offer);
                 self.groups.insert(number, group);
                 self.context.beats.awake.insert(number);
@@ -408,7 +408,7 @@ impl Running {
     /// Takes a replica away from the disk, and all that was under way for it.
     pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
         let mut group: Group = self.stop(number)?;
-        self.context.reads.retain(|purpose| purpose.group() != Some(number));
+        self.context.io.retain_reads(|purpose| purpose.group() != Some(number));
         self.collector.forget(&mut self.context, number);
         self.context.repairs.lost.forget(number);
         group.discard(&mut self.context);
@@ -422,8 +422,8 @@ impl Running {
         self.context.beats.stop_ticks(number);
         // What it was reading must not be taken for something that a successor under another number has asked for.
         self.context
-            .reads
-            .retain(|purpose| purpose.group() != Some(number) || matches!(purpose, ReadPurpose::Page(_)));
+            .io
+            .retain_reads(|purpose| purpose.group() != Some(number) || matches!(purpose, ReadPurpose::Page(_)));
         self.context.reading.forget(number);
         self.context.repairs.forget(number);
         self.scrub.forget(number);
@@ -436,7 +436,7 @@ impl Running {
     }
 
     fn begin_hand_over(&mut self, id: CommandId) {
-        self.context.draining = true;
+        self.context.directives.begin_draining();
         self.hand_over = Some(id);
         self.continue_hand_over();
     }

@@ -11,7 +11,8 @@ impl Running {
         let now = self.context.now;
         let waiting = || {
             self.context
-                .waiting_gateways
+                .tallies
+                .waiting_gateways()
                 .iter()
                 .filter_map(|number| self.gateways.get(number))
         };

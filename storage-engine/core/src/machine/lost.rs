@@ -111,7 +111,7 @@ impl Running {
     pub(super) fn drop_lost(&mut self, number: GroupId) -> Option<Ticket> {
         let lost: LostReplica = self.lost.remove(&number)?;
         tracing::info!(group = %number, replica = %lost.status.replica, "dropped a replica that had lost a part of its map");
-        self.context.wants_checkpoint = true;
+        self.context.checkpoint_needs.request();
         Some(self.context.log.push(Record::GroupDropped(number)))
     }
 

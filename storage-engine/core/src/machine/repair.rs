@@ -5,7 +5,7 @@ use cairn_api::ids::GroupId;
 
 use super::Running;
 use crate::disk::pager::Unseen;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, Ended, RepairOutcome};
 use crate::event::{Command, CommandError, CommandId, CommandReply, DiskFault, RepairStep};
 

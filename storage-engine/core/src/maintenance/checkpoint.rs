@@ -172,7 +172,7 @@ impl Checkpoints {
         let window = context.log.window_len();
         let is_pausing = context.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
         if self.is_wanted
-            || context.wants_checkpoint
+            || context.checkpoint_needs.is_requested()
             || context.checkpointed.is_requested()
             || context.pager.wants_checkpoint()
             || (window > window_max && !is_pausing)
@@ -232,7 +232,8 @@ impl Checkpoints {
         let Some(Beginning { ordinal, begins }) = choose_beginning(context, replicas.groups) else {
             return;
         };
-        (self.is_wanted, context.wants_checkpoint) = (false, false);
+        self.is_wanted = false;
+        context.checkpoint_needs.begin();
         context.defrag.is_held_by_log = false;
         self.begun_at = context.log.segments_begun();
         let (generation, index): (u64, &mut Index) = (self.generation + 1, &mut self.index);
@@ -293,7 +294,7 @@ impl Checkpoints {
     /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
     /// checkpoint before.
     fn lifeless(&self, context: &DiskContext) -> Vec<u32> {
-        let cold = context.cold_segment;
+        let cold = context.checkpoint_needs.cold_segment();
         let lifeless = context.segments.without_life().into_iter();
         lifeless.filter(|segment| Some(*segment) != cold).collect()
     }
@@ -323,9 +324,8 @@ impl Checkpoints {
         let sequence = context.log.next_sequence();
         context.segments.cut_off(&cut, sequence);
         if context
-            .damaged_frame
-            .take_if(|first| !context.log.has_frame(*first))
-            .is_some()
+            .checkpoint_needs
+            .forget_damage_if(|first| !context.log.has_frame(*first))
         {
             tracing::info!(disk = %context.config.disk, "the log is cut past its damaged header");
         }
@@ -361,7 +361,11 @@ impl Checkpoints {
 
 /// Whether a checkpoint would cut a damaged header off the log. Sees to it that one will.
 fn is_due_for_damage(context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
-    let Some(damaged) = context.damaged_frame.map(|first| context.log.ordinal_of(first)) else {
+    let Some(damaged) = context
+        .checkpoint_needs
+        .damaged_frame()
+        .map(|first| context.log.ordinal_of(first))
+    else {
         return false;
     };
     if damaged + 1 == context.log.window_len() && context.log.free_segments_count() >= context.ledger.reserve() {
@@ -387,14 +391,18 @@ fn choose_beginning(context: &DiskContext, groups: &BTreeMap<GroupId, Group>) ->
     }
     // Writers wait, or are about to: nothing is kept for who is behind.
     let is_pressing: bool = context.is_pressed();
-    let is_for_order = context.defrag.is_held_by_log && !is_pressing && context.damaged_frame.is_none();
+    let is_for_order =
+        context.defrag.is_held_by_log && !is_pressing && context.checkpoint_needs.damaged_frame().is_none();
     // The segments that stay for followers that may come to lack them, and for those that do.
     let (kept, kept_if_lacked): (usize, usize) = match (is_pressing, is_for_order) {
         (true, _) => (1, 1),
         (false, true) => (0, log.window_len()),
         (false, false) => (context.window_segments_usual() / 2, context.window_segments_max() / 2),
     };
-    let past_damage: Option<usize> = context.damaged_frame.map(|first| log.ordinal_of(first) + 1);
+    let past_damage: Option<usize> = context
+        .checkpoint_needs
+        .damaged_frame()
+        .map(|first| log.ordinal_of(first) + 1);
     let keeping = |kept: usize| log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
     let ordinal = |offset: u64| log.ordinal(offset).unwrap_or(0);
     let needed = groups.values().filter_map(Group::oldest_frame_needed);

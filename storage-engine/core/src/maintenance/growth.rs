@@ -16,7 +16,7 @@ use cairn_format::superblock::{Geometry, Superblock, second_copy_offset};
 
 use super::scrub::superblocks::SuperblockScrub;
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::{CommandError, CommandId, CommandReply, DiskFault, Effect, IoId};
+use crate::event::{CommandError, CommandId, CommandReply, DiskFault, IoId};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -100,9 +100,7 @@ impl Growth {
 
 impl Attempt {
     fn write(&self, context: &mut DiskContext, offset: u64) -> IoId {
-        let (io, buffers): (IoId, Vec<Bytes>) = (context.io.next(), vec![self.grown.encode()]);
-        context.effects.push(Effect::Write { io, offset, buffers });
-        io
+        context.io.write(offset, vec![self.grown.encode()])
     }
 }
 

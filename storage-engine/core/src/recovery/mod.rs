@@ -18,7 +18,8 @@ use self::checkpoint::{Loaded, Loading};
 use self::lost::LostReplicas;
 use self::replay::Replay;
 use crate::config::CoreConfig;
-use crate::disk::pager::{Arrival, PageRead};
+use crate::disk::page_read::PageRead;
+use crate::disk::pager::Arrival;
 use crate::disk::repair::lost::LostList;
 use crate::disk::space::checkpointed::{CheckpointChunks, LogOrigin};
 use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
@@ -28,11 +29,12 @@ use crate::log::{LogSettings, LogTail, LogWriter, SegmentEpoch};
 use crate::maintenance::merge::Merger;
 use crate::mutation::Seeded;
 
+use crate::disk::io::IoNumbers;
 use crate::disk::space::anchors::Anchors;
 use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::head::ChunkPlace;
 use crate::disk::space::segments::{Role, Segments};
-use crate::disk::{DiskContext, IoNumbers, MapFootprint};
+use crate::disk::{DiskContext, MapFootprint};
 use crate::maintenance::checkpoint::{Checkpoints, Sweep};
 use crate::time::Timestamp;
 

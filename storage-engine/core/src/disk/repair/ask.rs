@@ -14,6 +14,7 @@ use cairn_format::peer::{PeerMessage, RepairRefusal, RepairReply, RepairRequest,
 
 use super::findings::{Verdict, address};
 use super::known::KnownDamage;
+use super::loss::Loss;
 use super::{Consumer, Ended, RepairOutcome};
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{Damage, DiskFault};
@@ -30,26 +31,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// After so long the reader is told to ask again: before its gateway would look for another leader.
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A block that was asked for during so long, and not all members have answered, counts as lost: longer than the restart
-/// of a node takes, shorter than most initiators' patience with a device.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Failed reads of a block alone before it is lost. A copy makes the loss permanent, so one transient error must not be enough.
 const PROBES_MIN: u32 = 3;
-
-/// Blocks that lie together, of which some were not read as they should be.
-#[derive(Debug)]
-pub(crate) struct Loss {
-    pub(crate) group: GroupId,
-    /// Where they belong.
-    pub(crate) source: RepairSource,
-    /// The address of the first one there.
-    pub(crate) at: u64,
-    /// The disk's block of the first one.
-    pub(crate) block: u64,
-    pub(crate) crcs: Vec<u32>,
-    /// What the disk gave, if it gave anything.
-    pub(crate) data: Option<Bytes>,
-}
 
 struct Block {
     at: u64,

@@ -106,7 +106,7 @@ impl DiskContext {
             if !is_empty || (segment as usize) < segment_count {
                 self.repairs.clearing.suspects.insert(segment);
                 // That frees it, so that it is tested before the first scrub.
-                self.wants_checkpoint |= is_empty;
+                self.checkpoint_needs.request_if(is_empty);
             }
         }
     }

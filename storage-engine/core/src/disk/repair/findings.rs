@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
 
-use super::ask::{Loss, TIMEOUT};
+use super::loss::{Loss, TIMEOUT};
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 

@@ -142,7 +142,7 @@ impl DiskContext {
         while let Some(heal) = self.repairs.healing.take_due(|block| self.log.is_vouched(block)) {
             let io = self.io.next();
             let beside = u64::from(mutated!(self.seeded, HealsNextBlock));
-            self.effects.push(Effect::Write {
+            self.io.emit(Effect::Write {
                 io,
                 offset: (heal.block + beside) * BLOCK_BYTES,
                 buffers: vec![heal.data.clone()],

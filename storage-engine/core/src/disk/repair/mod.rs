@@ -10,7 +10,7 @@
 //! - If all blocks are found, the read continues.
 //! - If *every* other voter reports its copy corrupt too, the block is *lost*: a client gets an error that names it, and whatever copies
 //!   it gets a placeholder (RFC 0017). An offline member may have a good copy, so fewer reports are not enough.
-//! - Otherwise the reader is told within a second to retry, and the client sees a pause. After [`ask::TIMEOUT`] the block is lost,
+//! - Otherwise the reader is told within a second to retry, and the client sees a pause. After [`loss::TIMEOUT`] the block is lost,
 //!   rather than wait for a member that may never return. It is listed ([`lost`]), and requested again when one does.
 //!
 //! A volume's block is requested by address. An old entry's payload is requested by index and term, which are the same in all Raft
@@ -44,6 +44,7 @@ mod clear;
 pub(crate) mod findings;
 mod heal;
 mod known;
+pub(crate) mod loss;
 pub(crate) mod lost;
 pub(crate) mod serve;
 mod unwritable;

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 
 use crate::disk::DiskContext;
-use crate::event::{Effect, IoId};
+use crate::event::IoId;
 use crate::mutation::mutated;
 
 /// See the module.
@@ -46,10 +46,7 @@ impl Anchors {
         if self.io.is_none()
             && let Some(offset) = self.due.pop_front()
         {
-            let io = context.io.next();
-            let buffers = vec![self.chosen.encode()];
-            context.effects.push(Effect::Write { io, offset, buffers });
-            self.io = Some(io);
+            self.io = Some(context.io.write(offset, vec![self.chosen.encode()]));
         }
         self.io.is_none()
     }

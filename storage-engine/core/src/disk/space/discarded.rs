@@ -161,7 +161,7 @@ impl DiskContext {
             self.discarded.pinned.clear();
         }
         self.discarded.next = self.now.after(STEP_PAUSE);
-        self.wants_checkpoint |= self.discarded.is_empty();
+        self.checkpoint_needs.request_if(self.discarded.is_empty());
     }
 
     /// Reads what is next.
@@ -210,6 +210,6 @@ impl DiskContext {
             tracing::warn!(%disk, pages = lost, "pages of a discarded block map cannot be read: their blocks are freed by the next restart");
         }
         // One with counts spares the next start the recount. If pages are lost, one without makes it recount.
-        self.wants_checkpoint |= self.discarded.is_empty();
+        self.checkpoint_needs.request_if(self.discarded.is_empty());
     }
 }

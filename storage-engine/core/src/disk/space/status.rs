@@ -45,7 +45,7 @@ impl DiskContext {
             transfer_blocks: self.ledger.booked.reserved_blocks,
             capacity_blocks: capacity_blocks(geometry),
             free_blocks: self.log.free_blocks(),
-            starved: u32::try_from(self.starved.len()).unwrap_or(u32::MAX),
+            starved: u32::try_from(self.tallies.starved_count()).unwrap_or(u32::MAX),
             map_bytes: self.pager.bytes() as u64,
             map_pages_read: self.pager.pages_read,
             awake: self.beats.awake.len() as u64,

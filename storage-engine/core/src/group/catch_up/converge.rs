@@ -187,55 +187,56 @@ impl Group {
         header: EntryHeader,
         payload: Bytes,
     ) {
-        self.convergence.is_client_remote = matches!(origin, Origin::Peer(..));
-        if self.convergence.delayed.is_empty() && self.convergence.admits_write(context.now) {
+        self.catch_up.convergence.is_client_remote = matches!(origin, Origin::Peer(..));
+        if self.catch_up.convergence.delayed.is_empty() && self.catch_up.convergence.admits_write(context.now) {
             return self.write(context, origin, &header, payload);
         }
-        if !self.convergence.is_slowing(context.now) {
+        if !self.catch_up.convergence.is_slowing(context.now) {
             tracing::info!(group = %self.spec.group, "slowing writes so that a replica can catch up");
         }
-        self.convergence.slowed_until = context.now.after(SLOWED_FOR);
-        self.convergence.delayed_bytes += payload.len() as u64;
-        self.convergence.delayed.push_back((origin, header, payload));
+        self.catch_up.convergence.slowed_until = context.now.after(SLOWED_FOR);
+        self.catch_up.convergence.delayed_bytes += payload.len() as u64;
+        self.catch_up.convergence.delayed.push_back((origin, header, payload));
     }
 
     pub(in crate::group) fn admit_delayed_writes(&mut self, context: &mut DiskContext) {
-        while !self.convergence.delayed.is_empty()
-            && self.convergence.admits_write(context.now)
-            && let Some((origin, header, payload)) = self.convergence.delayed.pop_front()
+        while !self.catch_up.convergence.delayed.is_empty()
+            && self.catch_up.convergence.admits_write(context.now)
+            && let Some((origin, header, payload)) = self.catch_up.convergence.delayed.pop_front()
         {
-            self.convergence.delayed_bytes -= payload.len() as u64;
+            self.catch_up.convergence.delayed_bytes -= payload.len() as u64;
             self.write(context, origin, &header, payload);
         }
     }
 
     /// Leadership has ended.
     pub(in crate::group) fn refuse_delayed_writes(&mut self, context: &mut DiskContext) {
-        for (origin, ..) in std::mem::take(&mut self.convergence).delayed {
+        for (origin, ..) in std::mem::take(&mut self.catch_up.convergence).delayed {
             self.refuse_not_leading(context, origin);
         }
     }
 
     /// Time passes for a leader.
     pub(super) fn tick_convergence(&mut self, context: &DiskContext) {
-        if !self.convergence.is_slowing(context.now) {
-            self.convergence.free_rate.tick();
+        if !self.catch_up.convergence.is_slowing(context.now) {
+            self.catch_up.convergence.free_rate.tick();
         }
         if !self.follower_space.is_any_catching_up() {
-            return self.convergence.laggards.clear();
+            return self.catch_up.convergence.laggards.clear();
         }
-        let mut before: Vec<Laggard> = std::mem::take(&mut self.convergence.laggards);
+        let mut before: Vec<Laggard> = std::mem::take(&mut self.catch_up.convergence.laggards);
         for replica in Vec::from_iter(self.follower_space.catching_up(self.node.raft.raft_log.committed)) {
             let mut laggard: Laggard = before
                 .extract_if(.., |laggard| laggard.replica == replica)
                 .next()
                 .unwrap_or_else(|| self.new_laggard(context, replica));
-            if self.serving.is_rate_limited(replica)
-                || (!self.membership.is_voter(replica) && context.catch_up.is_binding(context.now))
+            if self.catch_up.serving.is_rate_limited(replica)
+                || (!self.members.applied().is_voter(replica) && context.catch_up.is_binding(context.now))
             {
                 laggard.spares_until = laggard.spares_until.max(context.now.after(SLOWED_FOR));
             }
-            laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
+            laggard.reading_ticks =
+                laggard.reading_ticks << 1 | u16::from(self.catch_up.serving.is_reading_for(replica));
             laggard.floor = self.floor_for(context, &mut laggard);
             laggard.rate.tick();
             if self.is_live(context, replica)
@@ -243,18 +244,18 @@ impl Group {
             {
                 laggard.intake.tick(context, disk);
                 if context.now >= laggard.spares_until {
-                    self.convergence.relapse_until = context.now.after(SLOWNESS_TOLERATED);
+                    self.catch_up.convergence.relapse_until = context.now.after(SLOWNESS_TOLERATED);
                 }
                 self.skip_overwritten(context, replica, &mut laggard.considered_bytes);
-                self.convergence.laggards.push(laggard);
+                self.catch_up.convergence.laggards.push(laggard);
             }
         }
     }
 
     fn new_laggard(&self, context: &DiskContext, replica: ReplicaId) -> Laggard {
         let is_only_slow: bool = self.follower_space.is_only_slow(replica);
-        let is_relapse: bool =
-            is_only_slow && (context.now < self.convergence.relapse_until || !self.membership.is_voter(replica));
+        let is_relapse: bool = is_only_slow
+            && (context.now < self.catch_up.convergence.relapse_until || !self.members.applied().is_voter(replica));
         let data_bytes: u64 = if is_relapse {
             0
         } else {
@@ -277,12 +278,12 @@ impl Group {
     }
 
     fn floor_for(&self, context: &DiskContext, laggard: &mut Laggard) -> Option<u64> {
-        let may_be_sick: bool = self.membership.is_voter(laggard.replica)
+        let may_be_sick: bool = self.members.applied().is_voter(laggard.replica)
             && laggard.reading_ticks.count_ones() < u16::BITS / 2
             && !laggard.intake.is_ample(context, laggard.rate);
         let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
         let share: u64 = DISK_FLOOR_MIN.div_ceil(context.ledger.writers.shares());
-        let floor: u64 = share.max(self.convergence.free_rate.bytes_per_s(context) / part);
+        let floor: u64 = share.max(self.catch_up.convergence.free_rate.bytes_per_s(context) / part);
         if laggard.rate.bytes_per_s(context) > floor {
             laggard.above_floor_until = context
                 .now
@@ -304,6 +305,6 @@ impl Group {
                 log_bytes: self.node.store().bytes_after(reached),
             }
         };
-        self.convergence.laggards.iter().map(backlog).collect()
+        self.catch_up.convergence.laggards.iter().map(backlog).collect()
     }
 }

@@ -29,11 +29,11 @@ impl Group {
     pub(super) fn urgency(&self, context: &DiskContext, replica: ReplicaId) -> Urgency {
         let follows =
             |voter: &ReplicaId| self.is_live(context, *voter) && self.matched(*voter) >= self.node.store().truncated();
-        if self.membership.is_voter(replica)
-            && self.other_voters().filter(follows).count() < self.membership.voters.len() / 2
+        if self.members.applied().is_voter(replica)
+            && self.other_voters().filter(follows).count() < self.members.applied().voters.len() / 2
         {
             Urgency::Needed
-        } else if self.convergence.is_falling_behind(replica) {
+        } else if self.catch_up.convergence.is_falling_behind(replica) {
             Urgency::FallingBehind
         } else {
             Urgency::Normal
@@ -42,7 +42,9 @@ impl Group {
 
     /// Whether an administrator keeps this replica from being rebuilt.
     pub(super) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        context.are_rebuilds_paused && !self.is_external() && self.urgency(context, replica) != Urgency::Needed
+        context.directives.are_rebuilds_paused()
+            && !self.is_external()
+            && self.urgency(context, replica) != Urgency::Needed
     }
 
     /// Whether the replica may be sent more now. If the throttle is in the way, the group is resumed when it is its turn.
@@ -62,20 +64,21 @@ impl Group {
 
     /// Whether the entries from `first` on are throttled: those to a learner, until it was sent all that is applied.
     pub(in crate::group) fn is_fed(&self, replica: ReplicaId, first: u64) -> bool {
-        first <= self.applied && !self.membership.is_voter(replica) && !self.is_external()
+        first <= self.applied.index() && !self.members.applied().is_voter(replica) && !self.is_external()
     }
 
     /// Forgets the first entry, so that a learner that has nothing is offered the state.
     pub(in crate::group) fn prefer_state(&mut self, context: &DiskContext) {
         if self
-            .membership
+            .members
+            .applied()
             .learners
             .iter()
             .any(|learner| self.matched(learner.replica) == 0)
             && self.is_leader()
             && !self.is_external()
             && context.config.limits.log_kept_max != 0
-            && (self.applied > LITTLE || self.map.blocks_in_all() > LITTLE)
+            && (self.applied.index() > LITTLE || self.map.blocks_in_all() > LITTLE)
         {
             self.node.mut_store().truncate_front(BASE + 1);
         }

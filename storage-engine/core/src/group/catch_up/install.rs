@@ -8,8 +8,8 @@ use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::super::Group;
+use super::super::apply::Applied;
 use super::super::follower_read::Completeness;
-use super::super::members::PendingRevision;
 use super::super::storage::snapshot_for;
 use crate::disk::DiskContext;
 use crate::log::{Record, Ticket};
@@ -20,12 +20,12 @@ use crate::mutation::mutated;
 impl Group {
     /// Whether a state is being installed, or was and its record is not durable yet: until then raft-rs must not campaign.
     pub(in crate::group) const fn is_installing(&self) -> bool {
-        self.installing.is_some() || self.restoring.is_some()
+        self.catch_up.installing.is_some() || self.catch_up.restoring.is_some()
     }
 
     /// A checkpoint that has this transfer of the replica is durable.
     pub(crate) fn transfer_stored(&mut self, context: &mut DiskContext, stored: &Transfer) {
-        if let Some(receiver) = &mut self.receiver {
+        if let Some(receiver) = &mut self.catch_up.receiver {
             receiver.is_stored = stored.completed().is_some() && self.map.transfer() == Some(stored);
             context.pager.wait(self.spec.group);
         }
@@ -33,18 +33,21 @@ impl Group {
 
     /// Shows raft-rs the offer, if everything that belongs to it is durable here.
     pub(in crate::group) fn try_install(&mut self, context: &mut DiskContext) {
-        let Some(receiver) = &self.receiver else { return };
+        let Some(receiver) = &self.catch_up.receiver else {
+            return;
+        };
         let is_hasty: bool = mutated!(context.seeded, InstalledBeforeCheckpoint)
             && self.map.transfer().and_then(Transfer::completed).is_some();
         // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
-        let is_quiet = self.persists.is_empty() && self.is_map_at_rest() && !self.is_installing() && !self.is_leader();
+        let is_quiet =
+            self.persistence.is_idle() && self.is_map_at_rest() && !self.is_installing() && !self.is_leader();
         // A leader of a later term offers the state anew, and is then the one to be answered.
         if !(receiver.is_stored || is_hasty) || !is_quiet || receiver.offer.term.get() < self.term() {
             return;
         }
         self.step_raft(snapshot_message(&receiver.offer));
         if self.node.raft.snap().is_some() {
-            self.restoring = self.receiver.take();
+            self.catch_up.restoring = self.catch_up.receiver.take();
         } else {
             tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
             self.abandon_transfer(context);
@@ -60,7 +63,7 @@ impl Group {
         reason = "the invariant above; going on would diverge from the other replicas"
     )]
     pub(in crate::group) fn install(&mut self, context: &mut DiskContext, index: u64, number: u64) -> Ticket {
-        let receiver = self.restoring.take().expect("a state was received");
+        let receiver = self.catch_up.restoring.take().expect("a state was received");
         let state = receiver.offer.state;
         assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
         let group: GroupId = self.spec.group;
@@ -69,7 +72,7 @@ impl Group {
                 group,
                 mark: state.index,
                 term: state.term,
-                have: LogIndex(self.applied),
+                have: LogIndex(self.applied.index()),
             });
             // So that a checkpoint in progress does not count the entries of the log that goes.
             context.discard_map(group, std::mem::replace(&mut self.map, BlockMap::new(0)));
@@ -77,40 +80,37 @@ impl Group {
             self.map.install_transfer(&state);
             self.book_transfer(context);
             // Earlier releases cannot open the last one.
-            context.wants_checkpoint = true;
+            context.checkpoint_needs.request();
         }
         // All of it is contained in the state.
-        self.unapplied.clear();
+        self.applied = Applied::new(index, state.term.get());
         self.reads.completeness = Completeness::after_installation();
         self.early_acks.applied(index);
-        self.membership = membership_of(&state);
-        self.members_changed = true;
-        (self.epoch, self.holder) = (state.epoch, state.holder);
-        self.reservations.clone_from(&state.reservations);
-        (self.applied, self.applied_term) = (index, state.term.get());
+        self.attachment.install(&state);
         self.uncount_kept(context, index);
         self.node.mut_store().restore_to(&state);
         self.fetches.clear();
-        self.installing = Some(number);
-        self.is_crowded_out = false;
+        self.catch_up.installing = Some(number);
+        self.catch_up.is_crowded_out = false;
         self.lacks_nothing(context);
-        self.floor = None;
+        self.catch_up.floor = None;
         tracing::info!(%group, index, blocks = receiver.offer.blocks, "caught up with a state of the leader's");
-        let ticket = context.log.push(Record::StageDone { group, state });
-        if self.membership.revision > self.durable_revision {
-            self.pending_revision = Some(PendingRevision {
-                record: ticket,
-                revision: self.membership.revision,
-            });
-        }
+        let members: Membership = membership_of(&state);
+        let ticket: Ticket = context.log.push(Record::StageDone { group, state });
+        self.members.install(members, ticket);
         ticket
     }
 
     /// The record of the state that was installed is durable.
     pub(in crate::group) fn installed(&mut self, number: u64) {
-        if self.installing.take_if(|installing| *installing <= number).is_some() {
+        if self
+            .catch_up
+            .installing
+            .take_if(|installing| *installing <= number)
+            .is_some()
+        {
             self.node
-                .advance_apply_to(self.applied.min(self.node.store().truncated()));
+                .advance_apply_to(self.applied.index().min(self.node.store().truncated()));
         }
     }
 

@@ -68,13 +68,13 @@ impl Group {
         if !self.marked_state().is_some_and(is_of_use) && !self.is_mark_used(context) {
             self.drop_mark();
             self.make_mark();
-            self.leading.needed = context.now;
+            self.catch_up.leading.needed = context.now;
         }
     }
 
     fn is_mark_used(&self, context: &DiskContext) -> bool {
         let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.is_recent(context, *replica, *heard);
-        self.mark.is_some() && self.leading.heard.iter().any(is_recent)
+        self.catch_up.mark.is_some() && self.catch_up.leading.heard.iter().any(is_recent)
     }
 
     /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
@@ -93,7 +93,7 @@ impl Group {
     pub(crate) fn frame_behind_mark(&self) -> Option<(u64, usize)> {
         Some((
             self.node.store().frame_behind(self.held_for_mark()?)?,
-            2_usize.saturating_pow(self.leading.outrun + 1),
+            2_usize.saturating_pow(self.catch_up.leading.outrun + 1),
         ))
     }
 
@@ -104,7 +104,7 @@ impl Group {
         }
         self.tick_followers(context);
         self.tick_convergence(context);
-        if self.mark.is_some() {
+        if self.catch_up.mark.is_some() {
             self.yield_space(context, true);
         }
         let timeout = context.config.timing.election_timeout();
@@ -112,11 +112,11 @@ impl Group {
         let mut silent = Vec::new();
         let mut is_needed = false;
         let mark = self.mark_state().map_or(u64::MAX, |state| state.index.get());
-        let held_from = self.applied.saturating_sub(context.config.limits.log_kept_max);
+        let held_from = self.applied.index().saturating_sub(context.config.limits.log_kept_max);
         for (replica, progress) in self.node.raft.prs().iter() {
             let replica = ReplicaId(*replica);
             if progress.state == ProgressState::Snapshot {
-                let heard = self.leading.heard.get(&replica);
+                let heard = self.catch_up.leading.heard.get(&replica);
                 let is_silent = heard.is_none_or(|heard| !self.is_recent(context, replica, *heard));
                 if is_silent {
                     silent.push(replica);
@@ -125,7 +125,7 @@ impl Group {
                 }
             } else if replica != self.replica && progress.matched < held_from {
                 // On its way from the mark to where the log would begin without it, if it gets on at all.
-                let (matched, since) = self.leading.matched.entry(replica).or_insert((0, now));
+                let (matched, since) = self.catch_up.leading.matched.entry(replica).or_insert((0, now));
                 if progress.matched > *matched {
                     (*matched, *since) = (progress.matched, now);
                 }
@@ -138,11 +138,11 @@ impl Group {
             self.node.report_snapshot(replica.get(), SnapshotStatus::Failure);
         }
         if is_needed {
-            self.leading.needed = now;
+            self.catch_up.leading.needed = now;
         }
-        if now.since(self.leading.needed) >= timeout * MARK_PAUSE {
+        if now.since(self.catch_up.leading.needed) >= timeout * MARK_PAUSE {
             self.drop_mark();
-            self.leading.outrun = 0;
+            self.catch_up.leading.outrun = 0;
         }
         self.skip_what_does_not_fit(now);
     }
@@ -156,7 +156,7 @@ impl Group {
             .iter()
             .filter(|(replica, _)| self.follower_space.is_stuck(ReplicaId(**replica), now));
         let Some(next) = stuck
-            .map(|(_, progress)| (progress.matched + 1).min(self.applied))
+            .map(|(_, progress)| (progress.matched + 1).min(self.applied.index()))
             .max()
         else {
             return;
@@ -185,21 +185,21 @@ impl Group {
         };
         if self.matched(to) >= index.get() && !self.is_external() {
             // It has that state, and the log does not reach back to it. The next tick probes it again, for the next round.
-            self.leading.heard.remove(&to);
+            self.catch_up.leading.heard.remove(&to);
             // Only a voter makes another receiver go through the addresses again.
-            if self.membership.is_voter(to) || !self.is_mark_used(context) {
-                self.leading.outrun += 1;
+            if self.members.applied().is_voter(to) || !self.is_mark_used(context) {
+                self.catch_up.leading.outrun += 1;
                 self.drop_mark();
             }
             return;
         }
-        self.leading.heard.insert(to, context.now);
+        self.catch_up.leading.heard.insert(to, context.now);
         let offer = CatchUpOffer {
             group: self.spec.group,
             from: self.replica,
             to,
             term: Term(message.term),
-            blocks: self.mark.as_ref().map_or(0, |mark| mark.blocks),
+            blocks: self.catch_up.mark.as_ref().map_or(0, |mark| mark.blocks),
             state,
         };
         context.send_grant(disk);

@@ -21,8 +21,8 @@ pub(crate) struct Mark {
 impl Group {
     /// Begins to keep the state as of what is applied, if none is kept.
     pub(super) fn make_mark(&mut self) {
-        let index = LogIndex(self.applied);
-        if self.mark.is_some() {
+        let index = LogIndex(self.applied.index());
+        if self.catch_up.mark.is_some() {
             return;
         }
         if self.map.snapshot_count() > STATE_SNAPSHOTS_MAX {
@@ -30,13 +30,13 @@ impl Group {
             return;
         }
         let Some(marked) = self.map.mark(index) else { return };
-        let membership = &self.membership;
+        let membership = self.members.applied();
         let state = VolumeState {
             index,
-            term: Term(self.applied_term),
-            epoch: self.epoch,
-            holder: self.holder,
-            reservations: self.reservations.clone(),
+            term: Term(self.applied.term()),
+            epoch: self.attachment.epoch(),
+            holder: self.attachment.holder(),
+            reservations: self.attachment.reservations().to_vec(),
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),
@@ -54,13 +54,13 @@ impl Group {
         };
         self.node.mut_store().offer(Some(offered));
         let blocks: u64 = self.map.lasting_blocks();
-        self.mark = Some(Mark { state, blocks, marked });
+        self.catch_up.mark = Some(Mark { state, blocks, marked });
     }
 
     /// Ends keeping it.
     pub(in crate::group) fn drop_mark(&mut self) {
         self.node.mut_store().offer(None);
-        if let Some(mark) = self.mark.take() {
+        if let Some(mark) = self.catch_up.mark.take() {
             self.map.unmark(mark.marked);
         }
     }
@@ -68,6 +68,7 @@ impl Group {
     /// The state that is kept. It is not any longer if a user's snapshot kept it and was deleted.
     pub(super) fn marked_state(&mut self) -> Option<&VolumeState> {
         if self
+            .catch_up
             .mark
             .as_ref()
             .is_some_and(|mark| !self.map.is_marked(mark.state.index))
@@ -79,6 +80,6 @@ impl Group {
 
     /// As far as is known.
     pub(in crate::group) fn mark_state(&self) -> Option<&VolumeState> {
-        self.mark.as_ref().map(|mark| &mark.state)
+        self.catch_up.mark.as_ref().map(|mark| &mark.state)
     }
 }

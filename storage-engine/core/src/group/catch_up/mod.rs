@@ -110,13 +110,85 @@ mod space;
 mod stage;
 mod truncate;
 
-pub(crate) use converge::Convergence;
+use cairn_api::ids::ReplicaId;
+use cairn_format::entry::EntryId;
+use cairn_format::peer::CatchUpOffer;
+
+use super::Group;
+use crate::disk::DiskContext;
+use crate::time::Timestamp;
+
 pub(crate) use install::membership_of;
 pub(in crate::group) use install::snapshot;
-pub(crate) use lead::Leading;
-pub(crate) use mark::Mark;
-pub(crate) use receive::{REPLY_ROOM_BLOCKS, Receiver};
-pub(crate) use serve::Serving;
+pub(crate) use receive::REPLY_ROOM_BLOCKS;
 
-#[cfg(doc)]
-use super::Group;
+/// A replica's side of state transfers, as their source or their target.
+#[derive(Default)]
+pub(super) struct CatchUp {
+    /// The state that is kept for replicas that are behind the log.
+    mark: Option<mark::Mark>,
+    serving: serve::Serving,
+    leading: lead::Leading,
+    convergence: converge::Convergence,
+    /// The state that this replica receives, being behind the leader's log.
+    receiver: Option<receive::Receiver>,
+    /// States that it has begun to receive since it started.
+    states_begun: u32,
+    /// A state that was received and that raft-rs has taken, until its next ready.
+    restoring: Option<receive::Receiver>,
+    /// The ready in which a state was installed that is not durable yet.
+    installing: Option<u64>,
+    /// The disk had no space for a leader's state beside the replica's own.
+    is_crowded_out: bool,
+    /// The offer for which the replica is to give its own state up.
+    renewal: Option<CatchUpOffer>,
+    floor: Option<EntryId>,
+}
+
+impl CatchUp {
+    pub(super) fn new(floor: Option<EntryId>) -> Self {
+        Self {
+            floor,
+            ..Self::default()
+        }
+    }
+
+    /// The entry that a replica must reach again after it has given its own state up.
+    pub(super) const fn floor(&self) -> Option<EntryId> {
+        self.floor
+    }
+
+    pub(super) const fn has_mark(&self) -> bool {
+        self.mark.is_some()
+    }
+
+    pub(super) fn begin_leading(&mut self, now: Timestamp) {
+        self.leading.begin(now);
+    }
+
+    pub(super) const fn leading_since(&self) -> Timestamp {
+        self.leading.since
+    }
+
+    /// Counts payload that a leader has proposed.
+    pub(super) fn written(&mut self, context: &DiskContext, bytes: u64) {
+        self.convergence.written(context, bytes);
+    }
+
+    /// Counts payload that a follower has received.
+    pub(super) fn delivered(&mut self, replica: ReplicaId, bytes: u64) {
+        self.convergence.delivered(replica, bytes);
+    }
+
+    /// Whether writes are slowed down so that a replica can catch up.
+    pub(super) fn is_slowing(&self, now: Timestamp) -> bool {
+        self.convergence.is_slowing(now)
+    }
+}
+
+impl Group {
+    /// Whether it has given its state up, and has not reached the one that it did so for.
+    pub(super) const fn is_renewed(&self) -> bool {
+        self.catch_up.floor.is_some()
+    }
+}

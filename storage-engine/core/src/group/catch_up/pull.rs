@@ -16,7 +16,7 @@ use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
-use super::{REPLY_ROOM_BLOCKS, Receiver};
+use super::receive::{REPLY_ROOM_BLOCKS, Receiver};
 use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::map::{LEAF_SLOTS, StagedRow};
@@ -169,6 +169,7 @@ impl Group {
             return;
         }
         let Some((receiver, transfer)) = self
+            .catch_up
             .receiver
             .as_mut()
             .filter(|receiver| !receiver.is_gone)
@@ -212,7 +213,12 @@ impl Group {
 
     /// A portion of the state has come, or the word that there is no such state.
     pub(crate) fn catch_up_reply(&mut self, context: &mut DiskContext, from: DiskId, reply: CatchUpReply) {
-        let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.source == from) else {
+        let Some(receiver) = self
+            .catch_up
+            .receiver
+            .as_mut()
+            .filter(|receiver| receiver.source == from)
+        else {
             return;
         };
         let Some(OpenRequest { request, .. }) = &receiver.asked else {
@@ -255,7 +261,7 @@ impl Group {
         receiver.advance(end, bytes);
         // A leader of an earlier release does not say when the transfer falls behind. It shows by offering one state after another.
         let paid: Option<u64> = bytes
-            .checked_shr(stream.map_or(self.states_begun - 1, |_| 0))
+            .checked_shr(stream.map_or(self.catch_up.states_begun - 1, |_| 0))
             .filter(|_| receiver.is_throttled());
         context.throttle.moved(context.now, paid.unwrap_or(0));
         context.catch_up.came(

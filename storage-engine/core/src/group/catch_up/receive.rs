@@ -51,7 +51,7 @@ pub(crate) struct Receiver {
 impl Group {
     /// How far the transfer is, for people.
     pub(in crate::group) fn transfer_status(&self) -> Option<CatchUpStatus> {
-        let (receiver, transfer): (&Receiver, &Transfer) = self.receiver.as_ref().zip(self.map.transfer())?;
+        let (receiver, transfer): (&Receiver, &Transfer) = self.catch_up.receiver.as_ref().zip(self.map.transfer())?;
         let size_blocks: u64 = receiver.offer.state.size_blocks.max(1);
         Some(CatchUpStatus {
             mark: transfer.staged.mark,
@@ -80,10 +80,10 @@ impl Group {
             return self.step_raft(snapshot_message(&offer));
         }
         if !self.is_staging() && self.is_to_renew(context, &offer) {
-            self.renewal = Some(offer);
+            self.catch_up.renewal = Some(offer);
             return;
         }
-        match &mut self.receiver {
+        match &mut self.catch_up.receiver {
             Some(receiver) if receiver.offer.state.last() == state.last() => {
                 if offer.term >= receiver.offer.term {
                     receiver.asked.take_if(|_| receiver.source != disk);
@@ -95,7 +95,7 @@ impl Group {
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
             _ => self.begin_receiving(context, disk, offer),
         }
-        self.renewal = self.renewal_in_place(context);
+        self.catch_up.renewal = self.renewal_in_place(context);
         self.ask_next(context);
     }
 
@@ -107,13 +107,13 @@ impl Group {
 
     /// Whether no committed entry waits to change the map.
     pub(super) fn is_map_at_rest(&self) -> bool {
-        self.is_external() || self.node.raft.raft_log.committed == self.applied
+        self.is_external() || self.node.raft.raft_log.committed == self.applied.index()
     }
 
     /// If it cannot begin now, the leader repeats the offer.
     fn begin_receiving(&mut self, context: &mut DiskContext, source: DiskId, offer: CatchUpOffer) {
         let (group, have, state): (GroupId, LogIndex, &VolumeState) =
-            (self.spec.group, LogIndex(self.applied), &offer.state);
+            (self.spec.group, LogIndex(self.applied.index()), &offer.state);
         if self.is_rolling_back() || !self.is_map_at_rest() {
             return;
         }
@@ -136,7 +136,7 @@ impl Group {
         }
         tracing::info!(%group, mark = %state.index, %have, from = %offer.from, "the log is too far behind: receiving the leader's state");
         if !self.is_external() && self.transfer_target() != Some(state.last()) {
-            self.is_crowded_out &= self.map.transfer().is_some();
+            self.catch_up.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
             context.log.push(Record::StageBegin {
                 group,
@@ -145,10 +145,12 @@ impl Group {
                 have,
             });
         }
-        context.wants_checkpoint |= self.map.transfer().and_then(Transfer::completed).is_some();
-        self.states_begun = self.states_begun.saturating_add(1);
+        context
+            .checkpoint_needs
+            .request_if(self.map.transfer().and_then(Transfer::completed).is_some());
+        self.catch_up.states_begun = self.catch_up.states_begun.saturating_add(1);
         self.lacks_nothing(context);
-        self.receiver = Some(Receiver {
+        self.catch_up.receiver = Some(Receiver {
             offer,
             source,
             heard: context.now,
@@ -174,7 +176,8 @@ impl Group {
         if self.transfer_target().is_some_and(|target| self.needs_no(target)) {
             self.abandon_transfer(context);
         }
-        self.receiver
+        self.catch_up
+            .receiver
             .take_if(|receiver| context.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
         self.book_transfer(context);
         self.ask_next(context);
@@ -182,6 +185,6 @@ impl Group {
 
     /// Whether it pulls a state from a leader.
     pub(crate) const fn is_receiving(&self) -> bool {
-        self.receiver.is_some()
+        self.catch_up.receiver.is_some()
     }
 }

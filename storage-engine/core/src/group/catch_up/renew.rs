@@ -53,16 +53,16 @@ impl Group {
     /// Whether the replica is to give its own state up for the one that is offered: what it has received beside its own had to be given
     /// up for want of room, and would have to be again.
     pub(super) fn is_to_renew(&self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
-        let room: u64 = context.room_to_catch_up(self.spec.group, self.may_overdraw);
+        let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
         let own = self.map.space().stored();
         let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;
-        self.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
+        self.catch_up.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
     }
 
     /// The offer for which the replica is to begin anew.
     pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
-        self.renewal.take()
+        self.catch_up.renewal.take()
     }
 
     /// What is left of the replica when it begins anew.
@@ -82,12 +82,18 @@ impl Group {
 
     /// All up to here is applied.
     pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext) {
-        context.wants_checkpoint |= self.floor.take_if(|floor| floor.index.get() <= self.applied).is_some();
+        context.checkpoint_needs.request_if(
+            self.catch_up
+                .floor
+                .take_if(|floor| floor.index.get() <= self.applied.index())
+                .is_some(),
+        );
     }
 
     /// Whether the sender of a request for a vote may have it as far as the floor is concerned.
     pub(in crate::group) fn is_above_floor(&self, wire: &RaftMessage) -> bool {
-        self.floor
+        self.catch_up
+            .floor
             .is_none_or(|floor| (wire.log_term, wire.index) >= (floor.term, floor.index))
     }
 
@@ -97,7 +103,7 @@ impl Group {
         let log: &RaftLog<GroupLog> = &self.node.raft.raft_log;
         if wire.kind == RaftKind::Heartbeat && self.transfer_target().is_some() {
             wire.commit = wire.commit.min(LogIndex(log.committed));
-        } else if wire.kind == RaftKind::Heartbeat && self.floor.is_some() {
+        } else if wire.kind == RaftKind::Heartbeat && self.catch_up.floor.is_some() {
             wire.commit = wire.commit.min(LogIndex(log.last_index()));
         }
     }
@@ -105,6 +111,8 @@ impl Group {
     /// Whether the next tick would let the replica campaign, which it must not.
     pub(in crate::group) fn may_not_campaign(&self) -> bool {
         let raft = &self.node.raft;
-        self.floor.is_some() && !self.is_leader() && raft.election_elapsed + 1 >= raft.randomized_election_timeout()
+        self.catch_up.floor.is_some()
+            && !self.is_leader()
+            && raft.election_elapsed + 1 >= raft.randomized_election_timeout()
     }
 }

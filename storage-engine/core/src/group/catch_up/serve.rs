@@ -18,7 +18,7 @@ use super::plan::{AnswerPlan, Planned, plan, portions_of};
 use super::pull::{REPLY_BYTES_MIN, reply_cost};
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::postponed::Postponed;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, Origin, ReadPurpose, StateRow, blocks_match};
 use crate::event::DiskFault;
@@ -131,11 +131,12 @@ impl Group {
         if !context.links.is_up(from) {
             return;
         }
-        self.leading.heard(replica, context.now);
+        self.catch_up.leading.heard(replica, context.now);
         if request.stream.is_none() {
             context.send_grant(from);
         }
         match self
+            .catch_up
             .serving
             .streams
             .iter_mut()
@@ -149,7 +150,7 @@ impl Group {
             }
             None => {
                 self.end_streams(context, Some(replica));
-                self.serving.streams.push(Stream {
+                self.catch_up.serving.streams.push(Stream {
                     to: from,
                     replica,
                     since: context.now,
@@ -166,7 +167,8 @@ impl Group {
 
     /// The leaves that a stream waits for may have been loaded.
     pub(crate) fn resume_stream(&mut self, context: &mut DiskContext, to: ReplicaId) {
-        self.serving
+        self.catch_up
+            .serving
             .streams
             .iter_mut()
             .for_each(|stream| stream.is_paging &= stream.replica != to);
@@ -180,6 +182,7 @@ impl Group {
     /// Forgets the stream of one member, or of all.
     pub(in crate::group) fn end_streams(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         for stream in self
+            .catch_up
             .serving
             .streams
             .extract_if(.., |stream| only.is_none_or(|only| only == stream.replica))
@@ -193,27 +196,28 @@ impl Group {
 
     /// Begins the answers that grants, links and the throttle allow.
     pub(in crate::group) fn serve_streams(&mut self, context: &mut DiskContext) {
-        if !self.serving.streams.is_empty() {
+        if !self.catch_up.serving.streams.is_empty() {
             self.begin_answers(context);
         }
     }
 
     #[inline(never)]
     fn begin_answers(&mut self, context: &mut DiskContext) {
-        if self.mark.is_none() {
+        if self.catch_up.mark.is_none() {
             return self.end_streams(context, None);
         }
         for _ in 0..ANSWERS_AT_ONCE {
-            let Some(place) = (0..self.serving.streams.len()).find(|place| self.begin_answer(context, *place)) else {
+            let Some(place) = (0..self.catch_up.serving.streams.len()).find(|place| self.begin_answer(context, *place))
+            else {
                 return;
             };
             // Streams take turns at the throttle.
-            self.serving.streams.rotate_left(place + 1);
+            self.catch_up.serving.streams.rotate_left(place + 1);
         }
     }
 
     fn begin_answer(&mut self, context: &mut DiskContext, place: usize) -> bool {
-        let stream: &Stream = &self.serving.streams[place];
+        let stream: &Stream = &self.catch_up.serving.streams[place];
         let (group, to, replica, granted): (GroupId, DiskId, ReplicaId, u64) =
             (self.spec.group, stream.to, stream.replica, stream.granted_bytes());
         let is_before_end = |at: &Lba| stream.request.stream.is_none_or(|grant| at.0 < grant.end);
@@ -240,7 +244,7 @@ impl Group {
         {
             Ok(plan) => plan,
             Err(missing) => {
-                self.serving.streams[place].is_paging = true;
+                self.catch_up.serving.streams[place].is_paging = true;
                 context.postpone(Postponed::Stream(group, replica), group, missing);
                 return false;
             }
@@ -250,8 +254,8 @@ impl Group {
             run: DiskRun::new(planned.block, planned.row.data_blocks().into()),
         });
         let places: Vec<PiecePlace> = places.filter(|place| place.run.count > 0).collect();
-        self.serving.serial_last += 1;
-        let (serial, bytes): (u64, u64) = (self.serving.serial_last, plan.blocks * BLOCK_BYTES);
+        self.catch_up.serving.serial_last += 1;
+        let (serial, bytes): (u64, u64) = (self.catch_up.serving.serial_last, plan.blocks * BLOCK_BYTES);
         let answer: StateAnswer = StateAnswer {
             serial,
             at,
@@ -262,8 +266,8 @@ impl Group {
         context.read_begun(Origin::Peer(to, 0), answer.bytes());
         self.fed(context, replica, bytes, reads);
         // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
-        self.convergence.delivered(replica, bytes);
-        let stream: &mut Stream = &mut self.serving.streams[place];
+        self.catch_up.convergence.delivered(replica, bytes);
+        let stream: &mut Stream = &mut self.catch_up.serving.streams[place];
         stream.at = request.stream.and(answer.plan.next);
         stream.sent_bytes = stream.sent_bytes.saturating_add(reply_cost(bytes));
         stream.answers.push_back(answer);
@@ -280,7 +284,7 @@ impl Group {
         result: &Result<Bytes, DiskFault>,
     ) {
         for (PiecePlace { piece: place, .. }, data) in rows.split(result) {
-            let Some((_, answer)) = self.serving.answer(serial) else {
+            let Some((_, answer)) = self.catch_up.serving.answer(serial) else {
                 return;
             };
             let planned: &Planned = &answer.plan.rows[place];
@@ -311,10 +315,10 @@ impl Group {
         row: StateRow,
         outcome: RepairOutcome,
     ) {
-        let Some((place, _)) = self.serving.answer(row.serial) else {
+        let Some((place, _)) = self.catch_up.serving.answer(row.serial) else {
             return;
         };
-        let to: ReplicaId = self.serving.streams[place].replica;
+        let to: ReplicaId = self.catch_up.serving.streams[place].replica;
         match outcome {
             RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
             RepairOutcome::Lost { blocks, .. } if self.takes_placeholders(context, to) => {
@@ -325,7 +329,7 @@ impl Group {
     }
 
     fn complete_row(&mut self, context: &mut DiskContext, row: StateRow, data: Bytes) {
-        if let Some((place, answer)) = self.serving.answer(row.serial) {
+        if let Some((place, answer)) = self.catch_up.serving.answer(row.serial) {
             answer.plan.rows[row.place].data = Some(data);
             answer.missing -= 1;
             self.send_answers(context, place);
@@ -334,13 +338,13 @@ impl Group {
 
     /// Sends the answers that are complete at the front of a stream.
     fn send_answers(&mut self, context: &mut DiskContext, place: usize) {
-        while self.serving.streams[place]
+        while self.catch_up.serving.streams[place]
             .answers
             .front()
             .is_some_and(|answer| answer.missing == 0)
-            && let Some(answer) = self.serving.streams[place].answers.pop_front()
+            && let Some(answer) = self.catch_up.serving.streams[place].answers.pop_front()
         {
-            let stream: &Stream = &self.serving.streams[place];
+            let stream: &Stream = &self.catch_up.serving.streams[place];
             context.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
             let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
             let outcome: CatchUpOutcome = CatchUpOutcome::Portions {

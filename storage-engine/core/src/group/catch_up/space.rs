@@ -14,7 +14,7 @@ use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
 use super::super::Group;
-use super::super::free_space::Shortage;
+use super::super::admission::Shortage;
 use super::REPLY_ROOM_BLOCKS;
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
@@ -34,7 +34,7 @@ impl Group {
         };
         let stored: u64 = self.map.blocks_in_all();
         Booking {
-            reserved_blocks: transfer.held_blocks.saturating_sub(stored) * u64::from(self.receiver.is_some()),
+            reserved_blocks: transfer.held_blocks.saturating_sub(stored) * u64::from(self.catch_up.receiver.is_some()),
             surplus_blocks: stored.saturating_sub(transfer.held_blocks),
         }
     }
@@ -48,7 +48,7 @@ impl Group {
     pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
         self.book_transfer(context);
         let charged: u64 = self.map.blocks_in_all() - self.booking().surplus_blocks;
-        let room: u64 = context.room_to_catch_up(self.spec.group, self.may_overdraw);
+        let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
         // Earlier releases add what their mark keeps to each repeated offer.
         let same: Option<&Transfer> = self
             .map
@@ -66,7 +66,7 @@ impl Group {
         let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
         if context.room(self.is_external()).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
-            self.is_crowded_out |= context.is_beyond_capacity(false) && !self.is_staging();
+            self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.is_staging();
             return None;
         }
         Some(charged.min(self.map.lasting_blocks()).max(blocks))
@@ -76,12 +76,16 @@ impl Group {
     /// has to pause.
     pub(crate) fn yield_space(&mut self, context: &mut DiskContext, may_overdraw: bool) -> bool {
         if !context.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
-            self.is_crowded_out &= self.transfer_target().is_none() || context.is_beyond_capacity(false);
-            return self.is_crowded_out;
+            self.catch_up.is_crowded_out &= self.transfer_target().is_none() || context.is_beyond_capacity(false);
+            return self.catch_up.is_crowded_out;
         }
         self.drop_mark();
         self.book_transfer(context);
-        let heard: Timestamp = self.receiver.as_ref().map_or(self.started, |receiver| receiver.heard);
+        let heard: Timestamp = self
+            .catch_up
+            .receiver
+            .as_ref()
+            .map_or(self.election.started(), |receiver| receiver.heard);
         let is_led: bool = context.now.since(heard) < OFFER_TIMEOUT;
         // Merging frees space, and so does an installation.
         if self.map.is_merging()
@@ -90,8 +94,8 @@ impl Group {
         {
             return true;
         }
-        self.is_crowded_out = true;
-        if !is_led || self.floor.is_some() || mutated!(context.seeded, NeverRenewed) {
+        self.catch_up.is_crowded_out = true;
+        if !is_led || self.catch_up.floor.is_some() || mutated!(context.seeded, NeverRenewed) {
             self.abandon_transfer(context);
         }
         true
@@ -99,14 +103,15 @@ impl Group {
 
     /// The offer that has just come, if the transfer has paused for it.
     pub(super) fn renewal_in_place(&self, context: &DiskContext) -> Option<CatchUpOffer> {
-        let is_due: bool = self.is_crowded_out
+        let is_due: bool = self.catch_up.is_crowded_out
             && !context.is_freeing()
             && self
                 .map
                 .transfer()
                 .is_some_and(|transfer| transfer.completed().is_none());
         Some(
-            self.receiver
+            self.catch_up
+                .receiver
                 .as_ref()
                 .filter(|receiver| is_due && receiver.heard == context.now)?
                 .offer

@@ -12,7 +12,7 @@ use crate::map::{DiskBlock, LEAF_SLOTS, Mismatch, Missing, StagedRow};
 impl Group {
     /// Whether a state is being received, or a part of one is in the map.
     pub(crate) fn is_staging(&self) -> bool {
-        self.receiver.is_some() || self.restoring.is_some() || self.map.transfer().is_some()
+        self.catch_up.receiver.is_some() || self.catch_up.restoring.is_some() || self.map.transfer().is_some()
     }
 
     /// The last entry of the state that the map is on its way to.
@@ -26,27 +26,27 @@ impl Group {
 
     /// The first frame that may have received data which is not in the map yet.
     pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
-        self.receiver.as_ref()?.batches.first_frame()
+        self.catch_up.receiver.as_ref()?.batches.first_frame()
     }
 
     /// A portion's frame was composed.
     pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
-        if let Some(receiver) = &mut self.receiver {
+        if let Some(receiver) = &mut self.catch_up.receiver {
             receiver.batches.placed(ticket, DiskBlock(payload_block));
         }
     }
 
     /// Records up to `ticket` are durable.
     pub(in crate::group) const fn portions_durable(&mut self, ticket: Ticket) {
-        if let Some(receiver) = &mut self.receiver {
+        if let Some(receiver) = &mut self.catch_up.receiver {
             receiver.batches.durable = ticket;
         }
     }
 
     /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
     pub(in crate::group) fn abandon_transfer(&mut self, context: &mut DiskContext) {
-        self.receiver = None;
-        if self.transfer_target().is_some() && self.restoring.is_none() {
+        self.catch_up.receiver = None;
+        if self.transfer_target().is_some() && self.catch_up.restoring.is_none() {
             tracing::info!(group = %self.spec.group, "rolling a state transfer back");
             self.map.begin_rollback();
             self.book_transfer(context);
@@ -56,6 +56,7 @@ impl Group {
     pub(in crate::group) fn has_transfer_step(&self) -> bool {
         self.is_rolling_back()
             || self
+                .catch_up
                 .receiver
                 .as_ref()
                 .is_some_and(|receiver| receiver.batches.ready().is_some())
@@ -73,10 +74,11 @@ impl Group {
         context.load(self.spec.group, &self.map, missing);
         self.account(context);
         // A complete state is installed once a checkpoint has it. After a rollback, one makes the disk readable by earlier releases.
-        context.wants_checkpoint |= self
-            .map
-            .transfer()
-            .is_none_or(|transfer| transfer.completed().is_some());
+        context.checkpoint_needs.request_if(
+            self.map
+                .transfer()
+                .is_none_or(|transfer| transfer.completed().is_some()),
+        );
         context.pager.wait(self.spec.group);
         self.ask_next(context);
         has_advanced
@@ -87,7 +89,7 @@ impl Group {
         let mut cost: u64 = 0;
         while cost < slots_max
             && let Some(from) = self.map.transfer().map(|transfer| transfer.staged.end)
-            && let Some(receiver) = &mut self.receiver
+            && let Some(receiver) = &mut self.catch_up.receiver
             && let Some(batch) = receiver.batches.ready()
         {
             let received: Option<u64> = batch.rows.range(from / LEAF_SLOTS..).next().map(|(number, _)| *number);

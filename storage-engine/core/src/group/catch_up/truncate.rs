@@ -43,7 +43,7 @@ impl Group {
         let changed_bytes: u64 = self.map.transfer_blocks(LogIndex(matched)) * BLOCK_BYTES;
         // It keeps its own state until it has the new one.
         if changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(self.follower_space.capacity_bytes(replica)) {
-            self.cut_log(next_idx.min(self.applied));
+            self.cut_log(next_idx.min(self.applied.index()));
         }
     }
 
@@ -53,8 +53,8 @@ impl Group {
             *other != replica.get()
                 && (progress.pending_snapshot != 0 || (self.node.store().truncated()..upto).contains(&progress.matched))
         };
-        !context.are_rebuilds_paused
-            && (context.config.limits.catch_up_rate == 0 || !self.membership.is_voter(replica))
+        !context.directives.are_rebuilds_paused()
+            && (context.config.limits.catch_up_rate == 0 || !self.members.applied().is_voter(replica))
             && !self.node.raft.prs().iter().any(needs_them)
     }
 
@@ -66,7 +66,7 @@ impl Group {
             return;
         }
         let held = self.held_for_mark().unwrap_or(u64::MAX);
-        let upto = self.applied.saturating_sub(kept).min(held);
+        let upto = self.applied.index().saturating_sub(kept).min(held);
         let worthwhile: u64 = self.node.store().truncated() + kept / 8;
         if upto > worthwhile
             && let upto = upto.min(self.held_for_voters(context))

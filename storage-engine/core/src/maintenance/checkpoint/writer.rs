@@ -32,7 +32,7 @@ use super::walk::{Cursor, FrozenMaps};
 use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::DiskContext;
 use crate::disk::space::head::{AppendPlace, ChunkPlace, Head};
-use crate::event::{Effect, IoId};
+use crate::event::IoId;
 use crate::group::Group;
 use crate::map::{BlockMap, LeafId};
 use crate::time::Timestamp;
@@ -270,8 +270,7 @@ impl Writer {
     }
 
     fn write(&mut self, context: &mut DiskContext, offset: u64, buffers: Vec<Bytes>) {
-        let io: IoId = context.io.next();
-        context.effects.push(Effect::Write { io, offset, buffers });
+        let io: IoId = context.io.write(offset, buffers);
         self.io = Some(io);
     }
 }

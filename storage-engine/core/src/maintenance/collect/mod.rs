@@ -74,7 +74,7 @@ use cairn_format::segment::HeadKind;
 use crate::disk::space::head::Head;
 use crate::disk::space::live::LiveBlocks;
 use crate::disk::{CollectionRead, DiskContext, ReadPurpose};
-use crate::event::{CollectionReport, DiskFault, Effect, IoId, Report};
+use crate::event::{CollectionReport, DiskFault, IoId, Report};
 use crate::group::{Moving, REPLY_ROOM_BLOCKS};
 use crate::log::Record;
 use crate::map::DiskRun;
@@ -367,11 +367,11 @@ impl Collector {
             &mut context.segments,
         ) else {
             // Nothing is free but what the log and a checkpoint need, which may free what is dead.
-            context.wants_checkpoint = true;
+            context.checkpoint_needs.request();
             self.next = context.now.after(context.config.timing.tick);
             return self.abandon_starved_transfers(context, groups);
         };
-        context.cold_segment = self.head.segment();
+        context.checkpoint_needs.set_cold_segment(self.head.segment());
         let info = ChunkInfo {
             disk: context.config.disk,
             block: place.block,
@@ -396,8 +396,7 @@ impl Collector {
             moving.push_back((block, new));
             buffers.push(data);
         }
-        let io = context.io.next();
-        context.effects.push(Effect::Write { io, offset, buffers });
+        let io: IoId = context.io.write(offset, buffers);
         self.step = CollectionStep::Writing {
             io,
             since: context.now,

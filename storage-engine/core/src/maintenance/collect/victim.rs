@@ -26,7 +26,7 @@ use super::headroom::Headroom;
 use super::leaves::{Groups, is_awaited, load_for};
 use super::unfinished::Patience;
 use crate::disk::repair::Consumer;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::space::segments::Role;
 use crate::disk::{DiskContext, blocks_match};
 use crate::event::DiskFault;

@@ -18,8 +18,8 @@ use cairn_format::peer::RepairSource;
 
 use crate::disk::DiskContext;
 use crate::disk::repair::Consumer;
-use crate::disk::repair::ask::Loss;
 use crate::disk::repair::findings::{Finding, Verdict};
+use crate::disk::repair::loss::Loss;
 use crate::group::Group;
 use crate::map::DiskBlock;
 use crate::time::Timestamp;

@@ -12,7 +12,7 @@ use super::survey::listed_blocks;
 use crate::disk::DiskContext;
 use crate::disk::base::BASES_MAX;
 use crate::disk::repair::Consumer;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::lost::WordKey;
 use crate::map::{LocatedBlock, Owner};
 use crate::mutation::mutated;

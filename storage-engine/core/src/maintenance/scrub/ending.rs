@@ -41,7 +41,7 @@ impl Ending {
         }
         let generation: u64 = *self.generation.get_or_insert(context.checkpointed.owed());
         let is_stored: bool = context.checkpointed.generation() >= generation;
-        let is_repaired: bool = is_stored && context.damaged_frame.is_none();
+        let is_repaired: bool = is_stored && context.checkpoint_needs.damaged_frame().is_none();
         let is_coming: bool = !is_stored && context.checkpointed.is_writing();
         (is_repaired || !may_checkpoint || (is_late && !is_coming)).then_some(is_repaired)
     }

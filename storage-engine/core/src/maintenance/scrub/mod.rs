@@ -51,7 +51,7 @@ use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::RepairSource;
 
 use crate::config::ScrubSettings;
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, ReadPurpose, blocks_match};
 use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, ScrubRequest, ScrubStatus};
@@ -369,7 +369,8 @@ impl Scrub {
         let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
         let is_unreadable: bool = matches!(fitness, Fitness::Unreadable | Fitness::NotRewritten);
         let unreadable: u64 = u64::from(is_unreadable && pass.corrupt_in_round == 0);
-        let unrepaired: u64 = (pass.corrupt_structures - repaired).max(context.damaged_frame.is_some().into());
+        let unrepaired: u64 =
+            (pass.corrupt_structures - repaired).max(context.checkpoint_needs.damaged_frame().is_some().into());
         let unwritable: u64 = context.repairs.unwritable_blocks();
         let superblocks: DamageCounts = self.superblocks.damage;
         report.damage.found += superblocks.found + unreadable + stopped;

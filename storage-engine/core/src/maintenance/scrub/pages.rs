@@ -12,7 +12,7 @@ use cairn_api::ids::GroupId;
 use cairn_format::table::PagePlace;
 
 use crate::disk::DiskContext;
-use crate::disk::pager::PageRead;
+use crate::disk::page_read::PageRead;
 use crate::event::{DiskFault, ReadRange};
 use crate::group::Group;
 use crate::map::LeafId;

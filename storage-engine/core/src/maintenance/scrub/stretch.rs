@@ -9,7 +9,7 @@ use cairn_api::units::{BLOCK_BYTES, Lba};
 
 use cairn_format::peer::RepairSource;
 
-use crate::disk::repair::ask::Loss;
+use crate::disk::repair::loss::Loss;
 use crate::group::Group;
 use crate::map::{BlockMap, MapRun, Missing, Owner};
 

@@ -13,7 +13,7 @@ use cairn_format::superblock::{Superblock, second_copy_offset};
 
 use crate::disk::repair::{REWRITE_PAUSE, REWRITES_MAX};
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::{DamageCounts, DiskFault, Effect, IoId, Report};
+use crate::event::{DamageCounts, DiskFault, IoId, Report};
 use crate::time::Timestamp;
 
 const EVERY: Duration = Duration::from_secs(300);
@@ -126,8 +126,7 @@ impl SuperblockScrub {
             return;
         };
         self.writes += 1;
-        let (io, buffers): (IoId, Vec<Bytes>) = (context.io.next(), vec![own.encode()]);
-        context.effects.push(Effect::Write { io, offset, buffers });
+        let io: IoId = context.io.write(offset, vec![own.encode()]);
         self.write = Some(io);
     }
 

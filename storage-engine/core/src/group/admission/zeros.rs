@@ -11,7 +11,7 @@ use std::ops::Range;
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
-use super::Group;
+use super::super::Group;
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::map::{IndexSize, LEAF_SLOTS};
@@ -49,7 +49,11 @@ impl Group {
     }
 
     /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
-    pub(super) fn refuse_zeros(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
+    pub(in crate::group) fn refuse_zeros(
+        &mut self,
+        context: &mut DiskContext,
+        header: &EntryHeader,
+    ) -> Option<GatewayResult> {
         let EntryHeader::Zero {
             lba,
             blocks: blocks @ LONG_TRIM_BLOCKS..,
@@ -58,7 +62,8 @@ impl Group {
         else {
             return self.refuse_map_growth(context, header);
         };
-        let backlog: usize = self.admission.zeros.leaves * usize::from(self.applied < self.admission.zeros.long_index);
+        let backlog: usize =
+            self.admission.zeros.leaves * usize::from(self.applied.index() < self.admission.zeros.long_index);
         if backlog >= BACKLOG_LEAVES_MAX {
             return Some(GatewayResult::Retry);
         }
@@ -73,7 +78,7 @@ impl Group {
 
     fn refuse_map_growth(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
         let own: u64 = Some(self.index_growth(header)).filter(|bytes| *bytes > 0)?;
-        let earlier: u64 = if self.applied < self.admission.zeros.index {
+        let earlier: u64 = if self.applied.index() < self.admission.zeros.index {
             self.admission.zeros.bytes
         } else {
             0

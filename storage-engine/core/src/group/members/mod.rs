@@ -60,14 +60,16 @@
 //! memory (`Entry.data`), and passes the header as `Entry.context`. [`header_of`] finds the header in either form, and [`raft_entry`]
 //! restores the entry's type from a header that came from a peer or the disk.
 
-use bytes::Bytes;
+mod swap;
+
+use std::collections::BTreeMap;
+
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::{Member, MemberChange};
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use super::Group;
-use super::apply::ApplyOutcome;
 use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
@@ -76,30 +78,6 @@ use crate::time::Timestamp;
 
 /// Replicas that are not known as members yet and whose addresses are kept.
 const STRANGERS_MAX: usize = cairn_format::member::MEMBERS_MAX;
-
-/// An entry in raft-rs's form, from its header.
-pub(super) fn raft_entry(index: u64, term: u64, header: &Bytes) -> Entry {
-    let mut entry = Entry::default();
-    entry.set_entry_type(if EntryHeader::is_members(header) {
-        EntryType::EntryConfChangeV2
-    } else {
-        EntryType::EntryNormal
-    });
-    entry.set_index(index);
-    entry.set_term(term);
-    entry.data = header.clone();
-    entry
-}
-
-/// The header of an entry that raft-rs holds: beside the data if this replica has just proposed a change.
-pub(super) fn header_of(entry: &Entry) -> &Bytes {
-    let is_proposed_change = entry.get_entry_type() == EntryType::EntryConfChangeV2 && !entry.context.is_empty();
-    if is_proposed_change {
-        &entry.context
-    } else {
-        &entry.data
-    }
-}
 
 fn conf_change(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeV2 {
     let mut single = ConfChangeSingle::default();
@@ -122,83 +100,149 @@ fn conf_change_of(change: &MemberChange) -> ConfChangeV2 {
 
 /// A change of members that is applied, and on its way to be known to a restart.
 #[derive(Clone, Copy)]
-pub(super) struct PendingRevision {
+struct PendingRevision {
     /// The record that says that it is committed.
-    pub(super) record: Ticket,
-    pub(super) revision: LogIndex,
+    record: Ticket,
+    revision: LogIndex,
+}
+
+/// A group's members, and the changes of them that are in progress.
+pub(super) struct Members {
+    applied: Membership,
+    has_changed: bool,
+    /// The last change that a restart would find to be committed, by what is durable here alone.
+    durable_revision: LogIndex,
+    /// A later one, on its way to the disk.
+    pending_revision: Option<PendingRevision>,
+    /// The addresses of senders that became members in a part of the log that is not applied here.
+    strangers: BTreeMap<ReplicaId, DiskId>,
+    /// The removal that follows a promotion which is under way.
+    swap: Option<swap::Swap>,
+}
+
+impl Members {
+    pub(super) const fn new(recovered: Membership) -> Self {
+        Self {
+            durable_revision: recovered.revision,
+            applied: recovered,
+            has_changed: false,
+            pending_revision: None,
+            strangers: BTreeMap::new(),
+            swap: None,
+        }
+    }
+
+    /// The members as far as the log is applied.
+    pub(super) const fn applied(&self) -> &Membership {
+        &self.applied
+    }
+
+    pub(super) const fn durable_revision(&self) -> LogIndex {
+        self.durable_revision
+    }
+
+    /// Whether a change is applied but not yet durable.
+    pub(super) const fn is_persisting(&self) -> bool {
+        self.pending_revision.is_some()
+    }
+
+    pub(super) const fn is_swapping(&self) -> bool {
+        self.swap.is_some()
+    }
+
+    pub(super) const fn abandon_swap(&mut self) {
+        self.swap = None;
+    }
+
+    /// Takes the members of a received state, which is durable with `record`.
+    pub(super) fn install(&mut self, members: Membership, record: Ticket) {
+        let revision: LogIndex = members.revision;
+        (self.applied, self.has_changed) = (members, true);
+        if revision > self.durable_revision {
+            self.pending_revision = Some(PendingRevision { record, revision });
+        }
+    }
 }
 
 impl Group {
     pub(crate) fn membership(&self) -> &Membership {
-        &self.membership
+        &self.members.applied
     }
 
     pub(super) fn member(&self, replica: ReplicaId) -> Option<&Member> {
-        self.membership.member(replica)
+        self.members.applied.member(replica)
     }
 
     /// Where messages to a replica go.
     pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
         self.member(replica)
             .map(|member| member.disk)
-            .or_else(|| self.strangers.get(&replica).copied())
+            .or_else(|| self.members.strangers.get(&replica).copied())
     }
 
     /// The replica of this group on a disk, if one is known.
     pub(crate) fn replica_on(&self, disk: DiskId) -> Option<ReplicaId> {
-        self.membership.on_disk(disk).map(|member| member.replica).or_else(|| {
-            let stranger = self.strangers.iter().find(|(_, address)| **address == disk);
-            stranger.map(|(replica, _)| *replica)
-        })
+        self.members
+            .applied
+            .on_disk(disk)
+            .map(|member| member.replica)
+            .or_else(|| {
+                let stranger = self.members.strangers.iter().find(|(_, address)| **address == disk);
+                stranger.map(|(replica, _)| *replica)
+            })
     }
 
     /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
     /// that may have become a member in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
-        if self.salvaging.is_some() || self.carrying.is_fenced {
+        if self.salvaging.is_persisting() || self.carrying.is_fenced {
             return false;
         }
         if let Some(member) = self.member(replica) {
             return member.disk == disk;
         }
-        let last: ReplicaId = self.membership.replica_last;
+        let last: ReplicaId = self.members.applied.replica_last;
         if replica <= last && self.replica <= last {
             return false;
         }
-        if self.strangers.len() >= STRANGERS_MAX && !self.strangers.contains_key(&replica) {
-            self.strangers.pop_first();
+        if self.members.strangers.len() >= STRANGERS_MAX && !self.members.strangers.contains_key(&replica) {
+            self.members.strangers.pop_first();
         }
-        self.strangers.insert(replica, disk);
+        self.members.strangers.insert(replica, disk);
         true
     }
 
     /// Makes what was just applied of changes known to the next restart.
     pub(super) fn persist_revision(&mut self, context: &mut DiskContext) {
-        let revision = self.membership.revision;
-        let pending = self.pending_revision.map(|pending| pending.revision);
-        if revision > self.durable_revision.max(pending.unwrap_or_default()) {
+        let revision = self.members.applied.revision;
+        let pending = self.members.pending_revision.map(|pending| pending.revision);
+        if revision > self.members.durable_revision.max(pending.unwrap_or_default()) {
             let record = self.push_hard_state(context);
-            self.pending_revision = Some(PendingRevision { record, revision });
+            self.members.pending_revision = Some(PendingRevision { record, revision });
         }
     }
 
     /// Records up to `durable` are on the disk.
     pub(super) fn revision_durable(&mut self, durable: Ticket) {
-        if let Some(pending) = self.pending_revision.take_if(|pending| pending.record <= durable) {
-            self.durable_revision = pending.revision;
+        if let Some(pending) = self
+            .members
+            .pending_revision
+            .take_if(|pending| pending.record <= durable)
+        {
+            self.members.durable_revision = pending.revision;
         }
     }
 
     /// The other voters.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = ReplicaId> {
         let own = self.replica;
-        let voters = self.membership.voters.iter().map(|member| member.replica);
+        let voters = self.members.applied.voters.iter().map(|member| member.replica);
         voters.filter(move |replica| *replica != own)
     }
 
     /// Whether members have changed since this was last asked.
     pub(crate) fn take_members_changed(&mut self) -> bool {
-        std::mem::take(&mut self.members_changed)
+        std::mem::take(&mut self.members.has_changed)
     }
 
     /// Makes a change of the members, if this leader may.
@@ -219,7 +263,7 @@ impl Group {
             let reason = "another change of the members is under way: ask again".to_owned();
             return context.end_command(id, refused(reason));
         }
-        match self.membership.check(change) {
+        match self.members.applied.check(change) {
             Ok(Effect::Nothing) => return context.end_command(id, Ok(CommandReply::Done)),
             Ok(Effect::Changes) => {}
             Err(reason) => return context.end_command(id, refused(reason)),
@@ -242,7 +286,7 @@ impl Group {
             MemberChange::Promote(replica) => self.check_caught_up(context, replica),
             MemberChange::Remove(replica) if replica == self.replica => Err(self.hand_over(context)),
             MemberChange::Remove(replica) => {
-                let left = self.membership.voters.iter().map(|member| member.replica);
+                let left = self.members.applied.voters.iter().map(|member| member.replica);
                 let left: Vec<ReplicaId> = left.filter(|voter| *voter != replica).collect();
                 let silent = left.iter().filter(|voter| !self.is_live(context, **voter));
                 let silent: Vec<String> = silent.map(ToString::to_string).collect();
@@ -266,7 +310,7 @@ impl Group {
         replica: ReplicaId,
         left: &[ReplicaId],
     ) -> Result<(), String> {
-        if !left.len().is_multiple_of(2) || !self.membership.is_voter(replica) || !self.is_live(context, replica) {
+        if !left.len().is_multiple_of(2) || !self.members.applied.is_voter(replica) || !self.is_live(context, replica) {
             return Ok(());
         }
         let asked_at: Timestamp = self.lease.probe_for(replica, context.now);
@@ -288,7 +332,8 @@ impl Group {
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
         // However short the log is, it may have an entry that this replica is not sent: one with placeholders, if its release is older.
-        let changed_at: u64 = self.membership.revision.get() - first_revision(self.membership.generation()).get();
+        let changed_at: u64 =
+            self.members.applied.revision.get() - first_revision(self.members.applied.generation()).get();
         if !self.is_close(replica) || matched < changed_at {
             return Err(format!(
                 "replica {replica} has not caught up: it holds entries up to {matched} of {last}; ask again"
@@ -338,17 +383,12 @@ impl Group {
         }
     }
 
-    /// Applies a change, here and in raft-rs.
-    pub(super) fn apply_members(
-        &mut self,
-        context: &mut DiskContext,
-        index: u64,
-        change: &MemberChange,
-    ) -> ApplyOutcome {
-        let before: Vec<ReplicaId> = self.membership.all().map(|member| member.replica).collect();
-        if !self.membership.apply(LogIndex(index), change) {
+    /// Applies a change, here and in raft-rs. Returns whether it had an effect.
+    pub(super) fn apply_members(&mut self, context: &mut DiskContext, index: u64, change: &MemberChange) -> bool {
+        let before: Vec<ReplicaId> = self.members.applied.all().map(|member| member.replica).collect();
+        if !self.members.applied.apply(LogIndex(index), change) {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
-            return ApplyOutcome::Void;
+            return false;
         }
         let mut counted = self.node.apply_conf_change(&conf_change_of(change));
         if let MemberChange::Salvage(_) = change {
@@ -360,7 +400,8 @@ impl Group {
         }
         let mut counted = counted.map_or_else(|_| Vec::new(), |conf_state| conf_state.voters);
         let mut voters: Vec<u64> = self
-            .membership
+            .members
+            .applied
             .voters
             .iter()
             .map(|member| member.replica.get())
@@ -369,51 +410,18 @@ impl Group {
         voters.sort_unstable();
         assert_eq!(counted, voters, "raft-rs counts the voters that the log names");
         let replica = change.replica();
-        self.strangers
-            .retain(|stranger, _| *stranger > self.membership.replica_last);
+        self.members
+            .strangers
+            .retain(|stranger, _| *stranger > self.members.applied.replica_last);
         if self.member(replica).is_none() {
             self.forget_followers(context, Some(replica));
             self.follower_space.forget(replica);
         }
-        if self.is_leader() && !self.membership.is_voter(self.replica) {
+        if self.is_leader() && !self.members.applied.is_voter(self.replica) {
             self.step_down();
         }
-        self.members_changed = true;
-        tracing::info!(group = %self.spec.group, index, ?change, voters = ?self.membership.voters, "members changed");
-        ApplyOutcome::Done
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_api::ids::NodeId;
-    use raft::eraftpb::EntryType;
-
-    use super::*;
-
-    #[test]
-    fn a_change_is_one_to_raft_wherever_its_entry_comes_from() {
-        let change = MemberChange::AddLearner(Member {
-            replica: ReplicaId(4),
-            node: NodeId::from_bytes([4; 16]),
-            disk: DiskId::from_bytes([4; 16]),
-        });
-        let header = EntryHeader::Members { change }.encode();
-        let stored = raft_entry(9, 6, &header);
-        assert_eq!(stored.get_entry_type(), EntryType::EntryConfChangeV2);
-        assert_eq!(header_of(&stored), &header);
-        let mut proposed = raft_entry(9, 6, &header);
-        proposed.data = Bytes::from_static(b"raft-rs's own form");
-        proposed.context = header.clone();
-        assert_eq!(header_of(&proposed), &header);
-        let write = EntryHeader::Attach {
-            epoch: cairn_api::ids::Epoch(1),
-            holder: NodeId::NIL,
-        };
-        assert_eq!(
-            raft_entry(9, 6, &write.encode()).get_entry_type(),
-            EntryType::EntryNormal
-        );
-        assert_eq!(raft_entry(9, 6, &Bytes::new()).get_entry_type(), EntryType::EntryNormal);
+        self.members.has_changed = true;
+        tracing::info!(group = %self.spec.group, index, ?change, voters = ?self.members.applied.voters, "members changed");
+        true
     }
 }

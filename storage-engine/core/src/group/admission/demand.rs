@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_api::ids::ReplicaId;
 use cairn_format::peer::RaftMessage;
 
-use super::Group;
+use super::super::Group;
 use crate::disk::space::waiters::{DEMAND_LAPSES, Demand};
 use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
@@ -53,31 +53,31 @@ impl Waiting {
 
 impl Group {
     /// Puts the demand into a leader's message.
-    pub(super) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
+    pub(in crate::group) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
         let Demand { blocks, rank } = self.admission.waiting.demand(context.now);
         (wire.free_blocks, wire.room_blocks) = (blocks.into(), rank | DISPENSABLE);
-        if self.follower_space.is_full(wire.to) && self.membership.is_voter(wire.to) {
+        if self.follower_space.is_full(wire.to) && self.members.applied().is_voter(wire.to) {
             let serves = |voter: &ReplicaId| {
                 *voter != wire.to && self.is_live(context, *voter) && !self.follower_space.lacks_capacity(*voter)
             };
-            if self.other_voters().filter(serves).count() < self.membership.voters.len() / 2 {
+            if self.other_voters().filter(serves).count() < self.members.applied().voters.len() / 2 {
                 wire.room_blocks = rank;
             }
         }
     }
 
     /// Queues the demand in a leader's message.
-    pub(super) fn hear_demand(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
+    pub(in crate::group) fn hear_demand(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
         let demand: Demand = Demand {
             blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),
             rank: wire.room_blocks & !DISPENSABLE,
         };
         context.ledger.waiters.set(wire.group, demand, context.now);
-        self.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
+        self.admission.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
     }
 
     /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
-    pub(super) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
+    pub(in crate::group) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
         let now: Timestamp = context.now;
         let demanded: u64 = self.admission.waiting.demand(now).blocks.into();
         if demanded == 0 {

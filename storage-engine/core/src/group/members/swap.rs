@@ -10,7 +10,7 @@
 use cairn_api::ids::ReplicaId;
 use cairn_format::member::MemberChange;
 
-use super::Group;
+use super::super::Group;
 use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId};
 
@@ -36,13 +36,13 @@ impl Group {
         if let Err(reason) = self.check_swap(context, promote, remove) {
             return context.end_command(id, Err(CommandError::Refused(reason)));
         }
-        if self.membership.is_voter(promote) {
+        if self.members.applied.is_voter(promote) {
             return self.change_members(context, id, &MemberChange::Remove(remove));
         }
         let before: usize = self.proposals.len();
         self.change_members(context, id, &MemberChange::Promote(promote));
         if self.proposals.len() > before {
-            self.swap = Some(Swap {
+            self.members.swap = Some(Swap {
                 id,
                 remove,
                 is_promoted: false,
@@ -56,20 +56,25 @@ impl Group {
             return Err(format!("replica {promote} cannot take its own place"));
         }
         if remove != self.replica {
-            return self.membership.check(&MemberChange::Remove(remove)).map(drop);
+            return self.members.applied.check(&MemberChange::Remove(remove)).map(drop);
         }
         // The only voter has nobody to hand over to before the promotion.
-        if self.membership.voters.len() == 1 || self.membership.is_voter(promote) {
+        if self.members.applied.voters.len() == 1 || self.members.applied.is_voter(promote) {
             return Ok(());
         }
-        self.membership.check(&MemberChange::Promote(promote))?;
+        self.members.applied.check(&MemberChange::Promote(promote))?;
         self.check_caught_up(context, promote)?;
         Err(self.hand_over(context))
     }
 
     /// A proposal is applied; whether it is the promotion of a swap, which is not answered yet.
-    pub(super) fn note_promotion(&mut self, origin: Origin) -> bool {
-        let Some(swap) = self.swap.as_mut().filter(|swap| origin == Origin::Command(swap.id)) else {
+    pub(in crate::group) fn note_promotion(&mut self, origin: Origin) -> bool {
+        let Some(swap) = self
+            .members
+            .swap
+            .as_mut()
+            .filter(|swap| origin == Origin::Command(swap.id))
+        else {
             return false;
         };
         swap.is_promoted = true;
@@ -77,8 +82,8 @@ impl Group {
     }
 
     /// Proposes the removal, once raft-rs knows that the promotion is applied.
-    pub(super) fn continue_swap(&mut self, context: &mut DiskContext) {
-        if let Some(Swap { id, remove, .. }) = self.swap.take_if(|swap| swap.is_promoted) {
+    pub(in crate::group) fn continue_swap(&mut self, context: &mut DiskContext) {
+        if let Some(Swap { id, remove, .. }) = self.members.swap.take_if(|swap| swap.is_promoted) {
             self.change_members(context, id, &MemberChange::Remove(remove));
         }
     }

@@ -1,0 +1,66 @@
+//! What the rest of a core needs of its next checkpoint.
+
+use super::DiskContext;
+
+#[derive(Default)]
+pub(crate) struct CheckpointNeeds {
+    is_requested: bool,
+    damaged_frame: Option<u64>,
+    cold_segment: Option<u32>,
+}
+
+impl CheckpointNeeds {
+    /// Somebody needs what a checkpoint would free or store.
+    pub(crate) const fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    pub(crate) const fn request_if(&mut self, is_needed: bool) {
+        self.is_requested |= is_needed;
+    }
+
+    pub(crate) const fn is_requested(&self) -> bool {
+        self.is_requested
+    }
+
+    /// A checkpoint begins, and serves all earlier requests.
+    pub(crate) const fn begin(&mut self) {
+        self.is_requested = false;
+    }
+
+    /// The first frame of the last segment of the log in which a header is corrupt. The log must be truncated past that segment.
+    pub(crate) const fn damaged_frame(&self) -> Option<u64> {
+        self.damaged_frame
+    }
+
+    /// Forgets the corrupt header if the log no longer has its frame. Returns whether it did.
+    pub(crate) fn forget_damage_if(&mut self, is_gone: impl FnOnce(&mut u64) -> bool) -> bool {
+        self.damaged_frame.take_if(is_gone).is_some()
+    }
+
+    /// The cold segment that garbage collection is filling.
+    pub(crate) const fn cold_segment(&self) -> Option<u32> {
+        self.cold_segment
+    }
+
+    pub(crate) const fn set_cold_segment(&mut self, segment: Option<u32>) {
+        self.cold_segment = segment;
+    }
+}
+
+impl DiskContext {
+    /// The header of the frame at `offset` cannot be read back. The next start would refuse the disk for it.
+    pub(crate) fn header_damaged(&mut self, offset: u64) {
+        if let Some(begins) = self.log.ordinal(offset).and_then(|ordinal| self.log.beginning(ordinal)) {
+            self.header_damaged_in(begins.sequence, offset);
+        }
+    }
+
+    /// The same, of the segment that begins with the frame `first`.
+    pub(crate) fn header_damaged_in(&mut self, first: u64, offset: u64) {
+        if self.log.has_frame(first) && self.checkpoint_needs.damaged_frame < Some(first) {
+            tracing::warn!(disk = %self.config.disk, offset, "a header of the log is damaged: a checkpoint will take its place");
+            self.checkpoint_needs.damaged_frame = Some(first);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! What the control plane has told a core. None of it is stored, so it is told again after a start.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::NodeId;
+
+#[derive(Default)]
+pub(crate) struct Directives {
+    /// The nodes in this core's zone.
+    zone: BTreeSet<NodeId>,
+    are_rebuilds_paused: bool,
+    is_draining: bool,
+    avoids_leading: bool,
+}
+
+impl Directives {
+    pub(crate) fn set_zone(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.zone.clone_from(nodes);
+    }
+
+    pub(crate) fn is_in_zone(&self, node: NodeId) -> bool {
+        self.zone.contains(&node)
+    }
+
+    pub(crate) const fn pause_rebuilds(&mut self, are_paused: bool) {
+        self.are_rebuilds_paused = are_paused;
+    }
+
+    pub(crate) const fn are_rebuilds_paused(&self) -> bool {
+        self.are_rebuilds_paused
+    }
+
+    /// Leaderships are handed over before a stop, and no replica campaigns any more. It cannot be taken back.
+    pub(crate) const fn begin_draining(&mut self) {
+        self.is_draining = true;
+    }
+
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(crate) const fn avoid_leading(&mut self, avoids: bool) {
+        self.avoids_leading = avoids;
+    }
+
+    /// Whether others are to lead wherever they can.
+    pub(crate) const fn avoids_leading(&self) -> bool {
+        self.avoids_leading
+    }
+}

@@ -1,0 +1,92 @@
+//! What a core asks of its driver: effects, and among them the numbered disk operations.
+
+use bytes::Bytes;
+
+use super::ReadPurpose;
+use crate::event::{Effect, IoId};
+use crate::ring::Ring;
+
+/// Gives each disk operation its number.
+#[derive(Debug, Default)]
+pub(crate) struct IoNumbers {
+    last: u64,
+}
+
+impl IoNumbers {
+    /// The last one that was given.
+    pub(crate) const fn last(&self) -> IoId {
+        IoId(self.last)
+    }
+
+    pub(crate) fn next(&mut self) -> IoId {
+        self.last += 1;
+        IoId(self.last)
+    }
+}
+
+pub(crate) struct Io {
+    effects: Vec<Effect>,
+    numbers: IoNumbers,
+    /// The reads in flight, by their numbers.
+    reads: Ring<ReadPurpose>,
+}
+
+impl Io {
+    pub(super) fn new(numbers: IoNumbers) -> Self {
+        Self {
+            effects: Vec::new(),
+            numbers,
+            reads: Ring::new(),
+        }
+    }
+
+    /// Exchanges the list of effects with the driver's, before and after each step.
+    pub(crate) const fn swap_effects(&mut self, effects: &mut Vec<Effect>) {
+        std::mem::swap(&mut self.effects, effects);
+    }
+
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// The number of the latest operation.
+    pub(crate) const fn last(&self) -> IoId {
+        self.numbers.last()
+    }
+
+    /// Numbers an operation that the caller emits.
+    pub(crate) fn next(&mut self) -> IoId {
+        self.numbers.next()
+    }
+
+    /// Starts a write.
+    pub(crate) fn write(&mut self, offset: u64, buffers: Vec<Bytes>) -> IoId {
+        let io: IoId = self.numbers.next();
+        self.effects.push(Effect::Write { io, offset, buffers });
+        io
+    }
+
+    pub(super) fn read(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
+        let io: IoId = self.numbers.next();
+        self.reads.insert(io.0, purpose);
+        self.effects.push(Effect::Read { io, offset, length });
+    }
+
+    /// Ends a read. `None` if it was cancelled.
+    pub(crate) fn end_read(&mut self, io: IoId) -> Option<ReadPurpose> {
+        self.reads.remove(io.0)
+    }
+
+    /// Cancels the other reads: their results will be ignored.
+    pub(crate) fn retain_reads(&mut self, is_kept: impl FnMut(&ReadPurpose) -> bool) {
+        self.reads.retain(is_kept);
+    }
+
+    pub(super) fn oldest_read(&self) -> Option<IoId> {
+        self.reads.first().map(IoId)
+    }
+
+    pub(crate) fn reads_in_flight(&self) -> usize {
+        self.reads.len()
+    }
+}

@@ -1,0 +1,377 @@
+//! Admission control for writes: before it proposes one, the leader checks that the replicas' disks have space for it.
+//!
+//! # Which replicas count
+//! Every voter that has responded recently and is not lagging. A quorum could acknowledge the write, but the entry goes to the others
+//! too. A replica that cannot store it would lag and could not free space, because the trims and deletions that would do so follow that
+//! entry.
+//!
+//! Offline and lagging replicas are ignored: a volume does not wait for a minority. So a follower checks each entry that was
+//! committed without it against its own capacity. If one does not fit, it reports that it has none. Later entries might free space, so
+//! the leader then offers its state instead (`catch_up::lead`). An uncommitted entry is never refused for capacity: it was admitted,
+//! and the trims after it could not commit either. For the same reason, a replica that the quorum needs may overdraw a little.
+//!
+//! # Space is never promised twice
+//! A proposed entry cannot be withdrawn. If a quorum had no space for it, it would stay uncommitted, and block the truncation of the
+//! log on every disk that has it. Therefore:
+//! - A follower reports only a share of its space to each leader, by the number of groups that write to its disk ([`Writers`]).
+//! - A leader subtracts what it has sent and the follower has not confirmed (`follower_space`).
+//! - Space for an entry is reserved as soon as Raft accepts it ([`Group::stage`]), although it is queued only at the end of the turn.
+//!   One turn may bring more than the disk's reserve, and a log that takes the last segment would deadlock garbage collection.
+//!
+//! # Overwrites need no new capacity
+//! A write whose blocks all exist, and are pinned by no snapshot, frees as many blocks as it takes. It only needs free segments
+//! temporarily, which garbage collection provides. So a filesystem on a full disk can still write its journal and delete files.
+//! The mark of a state transfer pins the old blocks on the leader alone. They are surplus (`catch_up::space`).
+//!
+//! # How long a write waits
+//! A failed write can shut a filesystem down. So a write that needs new blocks waits for [`Limits::full_wait`] before it fails, in case
+//! a deletion or trim frees space. After that, further such writes fail at once for as long as they keep arriving. A write that only
+//! waits for garbage collection fails after `COLLECTION_TIMEOUT` without progress.
+//!
+//! [`Limits::full_wait`]: crate::config::Limits::full_wait
+
+mod demand;
+mod zeros;
+
+use std::time::Duration;
+
+use cairn_api::block::BlockError;
+use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
+use cairn_format::entry::EntryHeader;
+use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
+
+use self::demand::Waiting;
+use self::zeros::Unapplied;
+use super::Group;
+use super::follower_space::{NO_CAPACITY, TOLD_AFTER};
+use crate::disk::{DiskContext, Room};
+use crate::map::Missing;
+use crate::time::Timestamp;
+
+/// Writes that wait for collection are refused after so long without any of them being taken.
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The blocks at the start of a range of zeros in which freed data is looked for.
+const ZEROS_LOOKED_AT: u64 = 4096;
+/// What a replica remembers of the requests and entries that it has admitted or refused.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// Writes that find no room for new blocks.
+    full: Option<Refused>,
+    /// Writes that wait for collection.
+    crowded: Option<Refused>,
+    waiting: Waiting,
+    zeros: Unapplied,
+    /// What this replica's disk has no space for.
+    lack: Option<Lack>,
+    may_overdraw: bool,
+}
+
+impl Admission {
+    pub(super) fn begin_leading(&mut self) {
+        self.zeros = Unapplied::default();
+    }
+
+    /// Whether the replica lacks space that it needs to keep up.
+    pub(super) const fn is_lacking(&self) -> bool {
+        self.lack.is_some()
+    }
+
+    /// Whether the leader has said that the quorum needs this replica.
+    pub(super) const fn may_overdraw(&self) -> bool {
+        self.may_overdraw
+    }
+}
+
+/// Writes that find no room.
+#[derive(Debug)]
+struct Refused {
+    /// The fewest blocks that one of them needed.
+    blocks: u64,
+    since: Timestamp,
+    latest: Timestamp,
+    /// Blocks that were alive on this disk at the least since then.
+    live: u64,
+}
+
+/// Notes a write that finds no room on a disk with so many live blocks; whether they have waited for so long.
+fn has_waited(refused: &mut Option<Refused>, blocks: u64, live: u64, now: Timestamp, wait: Duration) -> bool {
+    let refused = refused.get_or_insert(Refused {
+        blocks,
+        since: now,
+        latest: now,
+        live,
+    });
+    // What was trimmed or deleted since may be room for it as soon as the other disks have told of it.
+    if now.since(refused.latest) > wait || live + blocks <= refused.live {
+        (refused.since, refused.live) = (now, live);
+    }
+    (refused.blocks, refused.latest) = (refused.blocks.min(blocks), now);
+    now.since(refused.since) > wait
+}
+
+/// A write of so many blocks was taken: those that wait with as few may hope again.
+fn taken(refused: &mut Option<Refused>, blocks: u64) {
+    refused.take_if(|refused| blocks >= refused.blocks);
+}
+
+/// Which of the ledger's accounts is exhausted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Shortage {
+    Capacity,
+    Segments,
+}
+
+/// What a replica cannot take for want of room on its disk.
+#[derive(Debug)]
+struct Lack {
+    of: Shortage,
+    blocks: u64,
+    since: Timestamp,
+    is_told: bool,
+}
+
+impl Group {
+    /// The disk has no room for so many blocks that the replica needs to keep up.
+    pub(super) fn lacks(&mut self, context: &DiskContext, of: Shortage, blocks: u64) {
+        let since = context.now;
+        let lack = self.admission.lack.get_or_insert(Lack {
+            of,
+            blocks,
+            since,
+            is_told: false,
+        });
+        (lack.of, lack.blocks) = (of, blocks);
+    }
+
+    /// It has.
+    pub(super) fn lacks_nothing(&mut self, context: &mut DiskContext) {
+        if self.admission.lack.take().is_some() {
+            context.tallies.set_starved(self.spec.group, false);
+        }
+    }
+
+    /// Says once what keeps the replica behind, if that lasts.
+    pub(super) fn tick_lack(&mut self, context: &mut DiskContext) {
+        let (group, disk) = (self.spec.group, context.config.disk);
+        if let Some(lack) = &mut self.admission.lack
+            && !lack.is_told
+            && context.now.since(lack.since) >= TOLD_AFTER
+        {
+            lack.is_told = true;
+            context.tallies.set_starved(group, true);
+            let missing = ByteSize(lack.blocks * BLOCK_BYTES);
+            tracing::warn!(
+                %group, %disk, %missing,
+                "a replica cannot keep up, because its disk is full: delete or trim something there, or let a larger disk take its place \
+                 (`cairn disk replace`)"
+            );
+        }
+    }
+
+    /// Blocks for which the disk has had no room for long.
+    pub(super) fn lacking_blocks(&self) -> u64 {
+        self.admission
+            .lack
+            .as_ref()
+            .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
+    }
+
+    /// Whether the disks of all members that count have room in this sense.
+    pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
+        let away_after = context.config.timing.election_timeout();
+        self.members.applied().voters.iter().all(|member| {
+            if member.replica == self.replica {
+                has_room(self.space_credit(context))
+            } else {
+                let room = self.follower_space.of(member.replica, context.now, away_after);
+                room.is_none_or(&has_room)
+            }
+        })
+    }
+
+    /// Whether this replica's disk has, and enough of the others' for a quorum.
+    fn quorum_has(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
+        let away_after: Duration = context.config.timing.election_timeout();
+        let rooms = self
+            .other_voters()
+            .filter_map(|voter| self.follower_space.of(voter, context.now, away_after));
+        has_room(self.space_credit(context))
+            && rooms.filter(|room| has_room(*room)).count() >= self.members.applied().voters.len() / 2
+    }
+
+    /// What the group's leader may count on of this disk. The meta group does not share.
+    pub(super) fn space_credit(&self, context: &DiskContext) -> Room {
+        let mut credit: Room = if self.is_external() {
+            context.room(true)
+        } else {
+            context.credit(self.spec.group)
+        };
+        if self
+            .admission
+            .lack
+            .as_ref()
+            .is_some_and(|lack| lack.of == Shortage::Capacity)
+            && !self.is_leader()
+        {
+            credit = NO_CAPACITY;
+        }
+        credit
+    }
+
+    /// What to answer to a write of so many blocks if there is no room for it now; `None` if there is. What is missing if leaves
+    /// are evicted that have to be looked at for that.
+    pub(super) fn refuse_for_room(
+        &mut self,
+        context: &mut DiskContext,
+        lba: Lba,
+        blocks: u64,
+    ) -> Result<Option<GatewayResult>, Missing> {
+        let is_short: bool = !self.all_have(context, |room| room.room_blocks.min(room.free_blocks) >= blocks);
+        if !is_short || self.all_have(context, |room| room.room_blocks >= blocks) {
+            taken(&mut self.admission.full, blocks);
+        } else if self.map.look(|map| map.replaceable_blocks(lba, blocks))? < blocks {
+            return Ok(Some(self.refuse_growth(context, blocks)));
+        }
+        if is_short || self.admission.waiting.is_any() {
+            return Ok(self.refuse_for_segments(context, blocks));
+        }
+        taken(&mut self.admission.crowded, blocks);
+        Ok(None)
+    }
+
+    /// The answer to a request that would grow the volume beyond a disk's capacity.
+    fn refuse_growth(&mut self, context: &DiskContext, blocks: u64) -> GatewayResult {
+        // What followers have said may be older than what has made room.
+        let timing = &context.config.timing;
+        let wait: Duration = context
+            .config
+            .limits
+            .full_wait
+            .max(timing.tick * timing.heartbeat_ticks * 3);
+        refusal(has_waited(
+            &mut self.admission.full,
+            blocks,
+            context.live_blocks(),
+            context.now,
+            wait,
+        ))
+    }
+
+    /// The answer to a request that has to wait for garbage collection, if it has to.
+    fn refuse_for_segments(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
+        if self.claim_free(context, blocks) {
+            taken(&mut self.admission.crowded, blocks);
+            return None;
+        }
+        let live: u64 = context.live_blocks();
+        Some(refusal(has_waited(
+            &mut self.admission.crowded,
+            blocks,
+            live,
+            context.now,
+            COLLECTION_TIMEOUT,
+        )))
+    }
+
+    /// Leaves away what the disk has no room for of the entries that a leader sends, and everything behind it. What the leader
+    /// says of entries before them still counts: it is how a replica with a full disk learns that these are committed.
+    pub(super) fn cut_to_what_fits(&mut self, context: &mut DiskContext, wire: &mut RaftMessage) {
+        if wire.entries.is_empty() {
+            return;
+        }
+        let mut room: Room = context.room(self.is_external());
+        if self.admission.may_overdraw {
+            room.room_blocks = context
+                .room_to_catch_up(self.spec.group, true)
+                .saturating_sub(context.log.waiting_blocks());
+        }
+        for (place, entry) in wire.entries.iter().enumerate() {
+            if self.node.raft.raft_log.match_term(entry.index.get(), entry.term.get()) {
+                continue;
+            }
+            let blocks: u64 = (entry.payload.len() as u64).div_ceil(BLOCK_BYTES);
+            let growth: u64 = if entry.index <= wire.commit {
+                self.growth(context, entry, room.room_blocks)
+            } else {
+                0
+            };
+            let (of, lacking): (Shortage, u64) = if growth > room.room_blocks {
+                (Shortage::Capacity, growth)
+            } else if blocks > room.free_blocks {
+                (Shortage::Segments, blocks)
+            } else {
+                room.room_blocks -= growth;
+                room.free_blocks -= blocks;
+                continue;
+            };
+            self.lacks(context, of, lacking);
+            return wire.entries.truncate(place);
+        }
+        self.lacks_nothing(context);
+    }
+
+    /// The capacity that an entry takes, in blocks. The map is consulted only if the worst case exceeds `room_blocks`.
+    fn growth(&self, context: &mut DiskContext, entry: &PeerEntry, room_blocks: u64) -> u64 {
+        let blocks: u64 = entry.payload.len() as u64 / BLOCK_BYTES;
+        if (1..=room_blocks).contains(&blocks) {
+            return blocks;
+        }
+        let Ok(header) = EntryHeader::decode(&entry.header) else {
+            return 0;
+        };
+        let taken: u64 = if self.is_external() {
+            0
+        } else {
+            blocks + context.charge_for(self.index_growth(&header))
+        };
+        if taken <= room_blocks {
+            return taken;
+        }
+        taken.saturating_sub(self.freed_by(context, &header).unwrap_or(0))
+    }
+
+    /// Blocks that an entry frees at least. `None` while the leaves that tell are being read.
+    fn freed_by(&self, context: &mut DiskContext, header: &EntryHeader) -> Option<u64> {
+        let (lba, blocks): (Lba, u64) = match header {
+            EntryHeader::Write { lba, block_crcs, .. } => (*lba, block_crcs.len() as u64),
+            EntryHeader::Zero { lba, blocks, .. } => (*lba, ZEROS_LOOKED_AT.min(*blocks)),
+            _ => return Some(0),
+        };
+        let looked: Result<u64, Missing> = self.map.look(|map| map.replaceable_blocks(lba, blocks));
+        looked
+            .map_err(|missing| context.load(self.spec.group, &self.map, missing))
+            .ok()
+    }
+}
+
+const fn refusal(is_final: bool) -> GatewayResult {
+    if is_final {
+        GatewayResult::Failed(BlockError::NoSpace)
+    } else {
+        GatewayResult::Retry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_nanos(millis * 1_000_000)
+    }
+
+    #[test]
+    fn writes_wait_once_and_anew_after_a_pause() {
+        let (mut refused, wait) = (None, Duration::from_secs(3));
+        let ask = |refused: &mut Option<Refused>, millis: u64| has_waited(refused, 8, 100, at(millis), wait);
+        assert!(!ask(&mut refused, 0) && !ask(&mut refused, 2900));
+        assert!(ask(&mut refused, 3100) && ask(&mut refused, 5000));
+        assert!(!ask(&mut refused, 9000), "nobody asked for longer than the wait");
+        assert!(!ask(&mut refused, 11_000) && ask(&mut refused, 12_500));
+        assert!(!has_waited(&mut refused, 8, 92, at(12_600), wait), "as much was freed");
+        taken(&mut refused, 4);
+        assert!(refused.is_some(), "a smaller one says nothing of those that wait");
+        taken(&mut refused, 8);
+        assert!(refused.is_none());
+    }
+}

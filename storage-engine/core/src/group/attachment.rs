@@ -1,0 +1,222 @@
+//! Who may write to a volume. The epoch and its holder are replicated; where the holder is, and whether it lives, only a leader knows.
+
+use bytes::Bytes;
+use cairn_api::block::BlockError;
+use cairn_api::client::{ClientId, is_standby};
+use cairn_api::history::is_rewriting;
+use cairn_api::ids::{DiskId, Epoch, NodeId, ReplicaId};
+use cairn_format::entry::EntryHeader;
+use cairn_format::peer::{AttachMode, GatewayResult};
+use cairn_format::volume_state::VolumeState;
+
+use super::Group;
+use crate::disk::{DiskContext, Origin};
+use crate::event::term_of;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+pub(super) struct Attachment {
+    epoch: Epoch,
+    holder: NodeId,
+    /// The table of persistent reservations, which only frontends interpret.
+    reservations: Vec<u8>,
+    holder_heard: Timestamp,
+    /// The gateway through which the holder uses the volume, if it was heard from since this replica leads.
+    holder_at: Option<Origin>,
+}
+
+impl Attachment {
+    pub(super) const fn new(epoch: Epoch, holder: NodeId, reservations: Vec<u8>, now: Timestamp) -> Self {
+        Self {
+            epoch,
+            holder,
+            reservations,
+            holder_heard: now,
+            holder_at: None,
+        }
+    }
+
+    pub(super) const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(super) const fn holder(&self) -> NodeId {
+        self.holder
+    }
+
+    pub(super) fn reservations(&self) -> &[u8] {
+        &self.reservations
+    }
+
+    /// The fields that a committed entry may change. Recovery applies entries with the same code, before there is a group.
+    pub(super) const fn replicated_mut(&mut self) -> ((&mut Epoch, &mut NodeId), &mut Vec<u8>) {
+        ((&mut self.epoch, &mut self.holder), &mut self.reservations)
+    }
+
+    pub(super) fn install(&mut self, state: &VolumeState) {
+        (self.epoch, self.holder) = (state.epoch, state.holder);
+        self.reservations.clone_from(&state.reservations);
+    }
+
+    /// A new leader gives the holder a whole timeout to show itself.
+    pub(super) const fn begin_leading(&mut self, now: Timestamp) {
+        (self.holder_heard, self.holder_at) = (now, None);
+    }
+
+    pub(super) const fn hear_holder(&mut self, now: Timestamp) {
+        self.holder_heard = now;
+    }
+
+    pub(super) fn locate_holder(&mut self, origin: Origin) {
+        self.holder_at = Some(origin.unasked());
+    }
+}
+
+impl Group {
+    pub(super) fn keep_alive(&mut self, context: &DiskContext, origin: Origin, epoch: Epoch) {
+        if self.is_leader() && epoch == self.attachment.epoch {
+            self.attachment.holder_heard = context.now;
+            self.attachment.holder_at = Some(origin.unasked());
+        }
+    }
+
+    pub(super) fn attach(
+        &mut self,
+        context: &mut DiskContext,
+        origin: Origin,
+        holder: NodeId,
+        mode: AttachMode,
+        requester: NodeId,
+    ) {
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        if !self.leads_with_all_applied() {
+            // Only then is the holder that is known here the one that rules.
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
+        }
+        let refusal = self.refuse_attachment(context, holder, mode, requester);
+        match refusal {
+            Some(error) => context.reply(self.spec.group, origin, GatewayResult::Failed(error)),
+            None => {
+                if mode != AttachMode::Resume && ClientId::of_holder(holder).is_some() {
+                    self.attachment.holder_heard = context.now;
+                }
+                let header = EntryHeader::Attach {
+                    epoch: self.attachment.epoch.next(),
+                    holder,
+                };
+                self.propose(context, origin, &header, Bytes::new());
+            }
+        }
+    }
+
+    /// Why the volume may not pass to `holder`, if so. A client that named itself and holds the volume gives way to itself in a later
+    /// generation, alive or not, and never to an earlier one. What was granted already is granted again: its reply was lost.
+    fn refuse_attachment(
+        &self,
+        context: &DiskContext,
+        holder: NodeId,
+        mode: AttachMode,
+        requester: NodeId,
+    ) -> Option<BlockError> {
+        let is_own = self.attachment.holder == requester || (self.attachment.holder == holder && !holder.is_nil());
+        let [present, asking] = [self.attachment.holder, requester].map(ClientId::of_holder);
+        let (gives_way, is_outdated) = match (present, asking) {
+            (Some(present), Some(asking)) => (present.precedes(asking), asking.precedes(present)),
+            _ => (false, false),
+        };
+        let fenced = BlockError::Fenced {
+            current: self.attachment.epoch.get(),
+        };
+        match mode {
+            AttachMode::Force | AttachMode::Take
+                if self.revert().is_some() && !mutated!(context.seeded, AttachesDuringRevert) =>
+            {
+                Some(BlockError::Busy {
+                    holder: self.attachment.holder.to_string(),
+                })
+            }
+            AttachMode::Resume if is_standby(self.attachment.holder) => (!is_own).then_some(fenced),
+            _ if is_standby(self.attachment.holder) => (!is_standby(holder)).then(|| BlockError::Busy {
+                holder: self.attachment.holder.to_string(),
+            }),
+            AttachMode::Force => None,
+            _ if is_own || gives_way => None,
+            AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
+            AttachMode::Take if is_outdated => Some(fenced),
+            AttachMode::Take if !self.attachment.holder.is_nil() && self.is_holder_alive(context) => {
+                Some(BlockError::Busy {
+                    holder: self.attachment.holder.to_string(),
+                })
+            }
+            AttachMode::Take => None,
+        }
+    }
+
+    fn is_holder_alive(&self, context: &DiskContext) -> bool {
+        let disk: DiskId = match self.attachment.holder_at {
+            Some(Origin::Peer(disk, _)) => disk,
+            _ => context.config.disk,
+        };
+        // Only the catalogue ends a shared attachment, which may have no connection for days.
+        term_of(self.attachment.holder).is_some()
+            || !context.is_overdue(disk, self.attachment.holder_heard, context.config.timing.holder_timeout)
+    }
+
+    pub(super) fn detach(&mut self, context: &mut DiskContext, origin: Origin, epoch: Epoch) {
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        if epoch != self.attachment.epoch || is_rewriting(self.attachment.holder) {
+            // Another attachment rules by now: there is nothing to give back.
+            return context.reply(self.spec.group, origin, GatewayResult::Done);
+        }
+        let header = EntryHeader::Attach {
+            epoch: epoch.next(),
+            holder: NodeId::NIL,
+        };
+        self.propose(context, origin, &header, Bytes::new());
+    }
+
+    /// Tells the gateway through which the volume was used that it was taken away, so that it can tell who was connected then from who
+    /// comes later. If the word is lost, it finds out with its next write.
+    fn tell_former_holder(&mut self, context: &mut DiskContext, former: NodeId, epoch: Epoch) {
+        // A leader that has not heard of the holder yet knows where a node with a replica serves its clients.
+        let member = || self.members.applied().all().find(|member| member.node == former);
+        let at_member = || {
+            member().map(|member| match member.disk {
+                disk if disk == context.config.disk => Origin::Local(0),
+                disk => Origin::Peer(disk, 0),
+            })
+        };
+        let gateway = self.attachment.holder_at.or_else(at_member);
+        self.attachment.holder_at = None;
+        if let Some(gateway) = gateway
+            && self.is_leader()
+        {
+            let fenced = BlockError::Fenced { current: epoch.get() };
+            context.reply(self.spec.group, gateway, GatewayResult::Failed(fenced));
+        }
+    }
+
+    /// An attachment is applied.
+    pub(super) fn attached(&mut self, context: &mut DiskContext, holder_before: NodeId, epoch: Epoch) {
+        tracing::info!(group = %self.spec.group, %epoch, holder = %self.attachment.holder, "attached");
+        // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
+        if self.attachment.holder != holder_before {
+            self.attachment.holder_heard = context.now;
+            self.tell_former_holder(context, holder_before, epoch);
+        }
+    }
+
+    /// Whether leadership may move to `to` at the request of `origin`. It follows the writer: a reader elsewhere does not pull it away
+    /// from a live holder.
+    pub(super) fn may_attract_leader(&self, context: &DiskContext, origin: Origin, to: ReplicaId) -> bool {
+        self.member(to)
+            .is_some_and(|member| member.node == self.attachment.holder)
+            || self.attachment.holder_at == Some(origin.unasked())
+            || self.attachment.holder.is_nil()
+            || !self.is_holder_alive(context)
+    }
+}

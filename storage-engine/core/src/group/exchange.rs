@@ -1,0 +1,188 @@
+//! Raft messages in and out: what a replica checks before raft-rs sees one, and what it adds to those that raft-rs sends.
+
+use cairn_api::ids::{DiskId, LogIndex};
+use cairn_format::entry::EntryId;
+use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use raft::eraftpb::{Message, MessageType};
+
+use super::Group;
+use super::message;
+use crate::disk::{DiskContext, Room};
+use crate::event::Report;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// What a follower answers a leader with.
+#[derive(Default)]
+pub(super) struct HeardStamp {
+    /// The leader's term.
+    term: u64,
+    /// The highest stamp handled from it.
+    stamp_ns: u64,
+}
+
+impl Group {
+    /// A Raft message has arrived from a disk.
+    pub(crate) fn step(&mut self, context: &mut DiskContext, disk: DiskId, mut wire: RaftMessage) {
+        if wire.to != self.replica || !self.hears(wire.from, disk) {
+            tracing::debug!(group = %self.spec.group, from = %wire.from, to = %wire.to, "message for another replica");
+            return;
+        }
+        self.wake_for_message(context, &wire);
+        if wire.kind == RaftKind::TimeoutNow {
+            // Its promotion may have been committed by a message of this turn, and raft-rs does not campaign before that is applied.
+            self.drive(context);
+        }
+        if !self.accepts(context, &wire) || self.take_reach_message(context, &wire) {
+            return;
+        }
+        if let Some(reason) = self.forgotten(&wire) {
+            context.report(Report::DiskFailed(reason));
+            return;
+        }
+        self.note_first_append(&wire);
+        self.hold_commit_back(&mut wire);
+        self.cut_to_what_fits(context, &mut wire);
+        self.note_response(context, &wire);
+        let (kind, term, stamp_ns) = (wire.kind, wire.term.get(), wire.stamp_ns);
+        if kind == RaftKind::Append && mutated!(context.seeded, CommitOneTooFar) {
+            wire.commit = LogIndex(wire.commit.get() + 1);
+        }
+        let message = message::from_wire(&wire);
+        for entry in &mut wire.entries {
+            if !entry.payload.is_empty() {
+                let payload = std::mem::take(&mut entry.payload);
+                let (index, term) = (entry.index, entry.term);
+                self.stage(context, EntryId { index, term }, payload);
+            }
+        }
+        let is_response: bool = matches!(kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse);
+        if is_response && term == self.term() && self.is_leader() {
+            return self.step_response(context, &wire, message);
+        }
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(group = %self.spec.group, ?kind, %error, "message not taken");
+        }
+        let is_leaders = matches!(kind, RaftKind::Append | RaftKind::Heartbeat);
+        if is_leaders && self.term() == term && !self.is_leader() {
+            let latest = if self.heard.term == term {
+                self.heard.stamp_ns.max(stamp_ns)
+            } else {
+                stamp_ns
+            };
+            self.heard = HeardStamp { term, stamp_ns: latest };
+            self.hear_demand(context, &wire);
+        }
+    }
+
+    /// What the message proves that this replica had acknowledged and does not have any more. A leader tells a follower to commit only what
+    /// that follower has confirmed, and takes no confirmation of more than it has. So the disk is not what it was, and nothing on it can
+    /// be relied on: not even that it has not voted in this term.
+    fn forgotten(&self, wire: &RaftMessage) -> Option<String> {
+        let last = self.node.raft.raft_log.last_index();
+        let (is_proof, index) = match wire.kind {
+            RaftKind::Heartbeat => (wire.term.get() >= self.term(), wire.commit.get()),
+            RaftKind::AppendResponse => (
+                self.is_leader() && !wire.reject && wire.term.get() == self.term(),
+                wire.index.get(),
+            ),
+            _ => return None,
+        };
+        (is_proof && index > last && !self.is_installing() && !self.is_renewed()).then(|| {
+            format!(
+                "group {} ends at entry {last} here, but the disk had confirmed entry {index}: it was put back to an older copy, or has lost \
+                 data that was acknowledged. Nothing on it can be relied on; let another disk take its place: `cairn disk replace`",
+                self.spec.group
+            )
+        })
+    }
+
+    fn accepts(&self, context: &DiskContext, wire: &RaftMessage) -> bool {
+        match wire.kind {
+            _ if context.latency.are_writes_hung(context.now) => false,
+            RaftKind::Append if context.latency.is_stalled(context.now) && self.persistence.is_backed_up(context) => {
+                false
+            }
+            RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(context) && self.is_above_floor(wire),
+            RaftKind::TimeoutNow => !context.directives.is_draining() && !self.is_installing() && !self.is_renewed(),
+            RaftKind::Append => !context.log.is_exhausted() && !self.applied.is_backlog_full(),
+            _ => true,
+        }
+    }
+
+    /// What a follower's message says beside Raft: its stamp and its room.
+    fn note_response(&mut self, context: &mut DiskContext, wire: &RaftMessage) {
+        if !matches!(wire.kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse) {
+            return;
+        }
+        self.succession.heard(wire);
+        let room = Room {
+            free_blocks: wire.free_blocks,
+            room_blocks: wire.room_blocks,
+        };
+        let is_confirmed = wire.kind == RaftKind::AppendResponse && !wire.reject;
+        let confirmed = if is_confirmed { wire.index.get() } else { 0 };
+        let matched = self.matched(wire.from).max(confirmed);
+        self.note_progress(context, wire.from, room, matched);
+        if wire.stamp_ns != 0 {
+            let stamp = if mutated!(context.seeded, LeaseFromArrival) {
+                context.now
+            } else {
+                Timestamp::from_nanos(wire.stamp_ns)
+            };
+            self.lease.answered(wire.term.get(), wire.from, stamp);
+        }
+        if wire.kind == RaftKind::AppendResponse && !wire.reject && self.is_leader() {
+            self.measure_replication(context, wire.from, wire.index.get());
+        }
+    }
+
+    /// Sends a message of raft-rs.
+    pub(super) fn send(&mut self, context: &mut DiskContext, message: Message) {
+        if message.get_msg_type() == MessageType::MsgSnapshot {
+            return self.send_offer(context, &message);
+        }
+        match self.stamped(context, message) {
+            Some(wire) if wire.kind == RaftKind::Append => self.send_append(context, wire),
+            Some(wire) => _ = self.send_wire(context, wire),
+            None => {}
+        }
+    }
+
+    /// The wire form of a message: a leader's with its stamp, a follower's with the stamp it answers and its room.
+    #[inline(always)]
+    pub(super) fn stamped(&mut self, context: &DiskContext, mut message: Message) -> Option<RaftMessage> {
+        let mut wire: RaftMessage = message::to_wire(self.spec.group, &mut message)?;
+        match wire.kind {
+            RaftKind::Append | RaftKind::Heartbeat => {
+                wire.stamp_ns = context.now.as_nanos();
+                self.tell_demand(context, &mut wire);
+            }
+            RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
+                let room: Room = self.space_credit(context);
+                (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
+                if wire.kind == RaftKind::HeartbeatResponse {
+                    context.write_fitness(&mut wire);
+                }
+                if self.heard.term == wire.term.get() {
+                    wire.stamp_ns = self.heard.stamp_ns;
+                }
+            }
+            RaftKind::TimeoutNow => self.lease.revoke(context.seeded),
+            _ => {}
+        }
+        Some(wire)
+    }
+
+    pub(super) fn send_wire(&mut self, context: &mut DiskContext, wire: RaftMessage) -> bool {
+        let to = wire.to;
+        let Some(disk) = self.address(to) else {
+            return false;
+        };
+        let sent = context.send(disk, PeerMessage::Raft(wire));
+        if !sent {
+            self.unreachable(context, to);
+        }
+        sent
+    }
+}

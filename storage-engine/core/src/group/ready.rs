@@ -1,0 +1,273 @@
+//! The `Ready` loop of raft-rs: writes entries and hard state to the log, and sends messages once what they promise is durable.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_format::entry::EntryId;
+use cairn_format::lost::may_have_placeholder;
+use raft::eraftpb::{Entry, HardState, Message, MessageType};
+
+use super::Group;
+use super::message::{self, header_of};
+use super::storage::{Location, LogEntry};
+use crate::disk::DiskContext;
+use crate::log::{Record, Ticket};
+use crate::mutation::mutated;
+use crate::pace::throttle::Kind;
+use crate::time::Timestamp;
+
+/// A stalled follower takes no more entries once so many batches of a group, or so many bytes of all groups, wait for its disk.
+const STALLED_PERSISTS_MAX: usize = 64;
+
+const STALLED_BYTES_MAX: u64 = 4 << 20;
+
+/// Room for the payloads of so many entries is kept from turn to turn.
+const STAGED_KEPT: usize = 32;
+
+/// A ready whose records are on their way to the disk.
+struct Persist {
+    ticket: Ticket,
+    number: u64,
+    /// The replica's term then.
+    term: u64,
+    since: Timestamp,
+    /// The indices of its entries.
+    entries: Option<RangeInclusive<u64>>,
+    messages: Vec<Message>,
+}
+
+/// What raft-rs has accepted, on its way to the disk.
+#[derive(Default)]
+pub(super) struct Persistence {
+    /// Payloads of entries that raft-rs has taken and that no ready has shown yet.
+    staged: Vec<(EntryId, Bytes)>,
+    persists: VecDeque<Persist>,
+    durable_term: u64,
+}
+
+impl Persistence {
+    /// Whether no ready waits for the disk.
+    pub(super) fn is_idle(&self) -> bool {
+        self.persists.is_empty()
+    }
+
+    /// Whether a follower on a stalled disk should take no more entries.
+    pub(super) fn is_backed_up(&self, context: &DiskContext) -> bool {
+        self.persists.len() > STALLED_PERSISTS_MAX || context.log.queued_bytes() > STALLED_BYTES_MAX
+    }
+
+    /// The latest term that is known to be on the disk.
+    pub(super) const fn durable_term(&self) -> u64 {
+        self.durable_term
+    }
+}
+
+impl Group {
+    /// Keeps the payload of an entry, and room for it, until Raft hands the entry over to be written.
+    pub(super) fn stage(&mut self, context: &mut DiskContext, entry: EntryId, payload: Bytes) {
+        context.log.reserve(&payload);
+        self.persistence.staged.push((entry, payload));
+    }
+
+    /// Gives up what is still staged: Raft had it already, or the replica is dropped.
+    pub(super) fn unstage(&mut self, context: &mut DiskContext) {
+        if self.persistence.staged.is_empty() {
+            return;
+        }
+        for (_, payload) in self.persistence.staged.drain(..) {
+            context.log.unreserve(&payload);
+        }
+        self.persistence.staged.shrink_to(STAGED_KEPT);
+    }
+
+    /// Takes what has become ready.
+    pub(crate) fn drive(&mut self, context: &mut DiskContext) {
+        if self.applied.has_backlog() {
+            self.apply(context, Vec::new());
+            self.persist_revision(context);
+            self.note_read_states(context, Vec::new());
+            self.finish_salvage(context);
+        }
+        self.try_install(context);
+        self.serve_streams(context);
+        self.admit_delayed_writes(context);
+        while self.node.has_ready() {
+            let mut ready = self.node.ready();
+            let (number, term): (u64, u64) = (ready.number(), self.term());
+            self.note_leader(context);
+            let restored = ready.snapshot().get_metadata().index;
+            let installed = (restored != 0).then(|| self.install(context, restored, number));
+            let entries = ready.take_entries();
+            let indices = entries.first().zip(entries.last());
+            let indices = indices.map(|(first, last)| first.index..=last.index);
+            let mut ticket = self.append_entries(context, entries).or(installed);
+            if let Some(hard_state) = ready.hs() {
+                self.node.mut_store().set_hard_state(hard_state.clone());
+            }
+            if ready.must_sync() {
+                ticket = Some(self.push_hard_state(context));
+            }
+            let leader_messages = ready.take_messages();
+            let mut messages = ready.take_persisted_messages();
+            let read_states = ready.take_read_states();
+            let committed = ready.take_committed_entries();
+            self.node.advance_append_async(ready);
+            // A leader's appends leave before its own frame is even composed (Raft thesis, section 10.2.1).
+            if !leader_messages.is_empty() {
+                for message in message::join_appends(leader_messages) {
+                    self.send(context, message);
+                }
+            }
+            while let Some(place) = messages.iter().position(|message| self.may_answer_at_once(message)) {
+                self.send(context, messages.remove(place));
+            }
+            if mutated!(context.seeded, AcksBeforeDurable) {
+                let is_confirmation = |message: &mut Message| message.get_msg_type() == MessageType::MsgAppendResponse;
+                for message in messages.extract_if(.., is_confirmation) {
+                    self.send(context, message);
+                }
+            }
+            self.apply(context, committed);
+            self.persist_revision(context);
+            self.note_read_states(context, read_states);
+            self.prefer_state(context);
+            self.await_persist(
+                context,
+                Persist {
+                    ticket: ticket.unwrap_or(Ticket(0)),
+                    number,
+                    term,
+                    since: context.now,
+                    entries: indices,
+                    messages,
+                },
+            );
+            self.finish_salvage(context);
+        }
+        self.acknowledge_committed(context);
+        self.unstage(context);
+        self.pace_followers(context);
+        self.truncate_log(context);
+        self.prepare_next_appends(context);
+        self.deliver_external(context);
+    }
+
+    /// Writes entries to the log; the record of the last one.
+    fn append_entries(&mut self, context: &mut DiskContext, entries: Vec<Entry>) -> Option<Ticket> {
+        if entries.is_empty() {
+            return None;
+        }
+        let (mut ticket, mut next): (Option<Ticket>, usize) = (None, 0);
+        self.persistence.staged.sort_by_key(|(id, _)| *id);
+        for entry in entries {
+            let (index, term) = (LogIndex(entry.index), Term(entry.term));
+            let own = EntryId { index, term };
+            next += self.persistence.staged[next..]
+                .iter()
+                .take_while(|(id, _)| *id < own)
+                .count();
+            let staged = self.persistence.staged.get_mut(next).filter(|(id, _)| *id == own);
+            let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
+            if !payload.is_empty() {
+                context.log.unreserve(&payload);
+                context
+                    .ledger
+                    .writers
+                    .wrote(self.spec.group, payload.len() as u64, context.now);
+            }
+            let header = header_of(&entry).clone();
+            self.load_ahead(context, &header);
+            if may_have_placeholder(&payload) {
+                self.note_placeholders(context, index, &header, &payload);
+            }
+            ticket = Some(context.log.push(Record::Entry {
+                group: self.spec.group,
+                term,
+                index,
+                header: header.clone(),
+                payload: payload.clone(),
+            }));
+            let kept = LogEntry {
+                term: entry.term,
+                header,
+                payload,
+                location: None,
+            };
+            self.node.mut_store().append(entry.index, kept);
+        }
+        ticket
+    }
+
+    pub(super) fn push_hard_state(&self, context: &mut DiskContext) -> Ticket {
+        let hard_state: &HardState = self.node.store().hard_state();
+        context.log.push(Record::HardState {
+            group: self.spec.group,
+            term: Term(hard_state.term),
+            vote: ReplicaId(hard_state.vote),
+            commit: LogIndex(hard_state.commit),
+        })
+    }
+
+    /// Writes term and vote behind the record that the replica begins with.
+    pub(crate) fn remember(&self, context: &mut DiskContext) {
+        self.push_hard_state(context);
+    }
+
+    /// Queues a ready until its records are durable; at once if it and all before it have none.
+    fn await_persist(&mut self, context: &mut DiskContext, mut persist: Persist) {
+        if persist.ticket == Ticket(0) {
+            match self.persistence.persists.back() {
+                Some(before) => persist.ticket = before.ticket,
+                None => return self.persisted(context, persist),
+            }
+        }
+        self.persistence.persists.push_back(persist);
+    }
+
+    fn persisted(&mut self, context: &mut DiskContext, persist: Persist) {
+        self.node.on_persist_ready(persist.number);
+        self.persistence.durable_term = persist.term;
+        self.installed(persist.number);
+        if let Some(entries) = persist.entries {
+            let last: Option<&LogEntry> = self.node.store().get(*entries.end());
+            let is_write: bool = last.is_some_and(|entry| !entry.payload.is_empty()) && !self.is_external();
+            if is_write && self.members.applied().is_voter(self.replica) {
+                context.throttle.served(Kind::Append, persist.since, context.now);
+            }
+            self.release_or_retain(context, entries.clone());
+            if mutated!(context.seeded, AcksBeforeMajority) {
+                self.acknowledge_unsafely(context, entries);
+            }
+        }
+        for message in persist.messages {
+            self.send(context, message);
+        }
+    }
+
+    /// Records up to `ticket` are durable.
+    pub(crate) fn durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
+        self.revision_durable(ticket);
+        while self
+            .persistence
+            .persists
+            .front()
+            .is_some_and(|persist| persist.ticket <= ticket)
+        {
+            if let Some(persist) = self.persistence.persists.pop_front() {
+                self.persisted(context, persist);
+            }
+        }
+        self.portions_durable(ticket);
+        self.uncommitted_durable(context, ticket);
+    }
+
+    /// An entry's frame was composed.
+    pub(crate) fn place(&mut self, index: LogIndex, term: Term, location: Location) {
+        let (index, term) = (index.get(), term.get());
+        if !self.is_copy(index, term, location) {
+            self.node.mut_store().place(index, term, location);
+        }
+    }
+}
