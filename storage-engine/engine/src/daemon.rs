@@ -20,7 +20,8 @@ use tokio_stream::wrappers::UnixListenerStream;
 use crate::access::Gate;
 use crate::audit::AuditLog;
 use crate::config::Config;
-use crate::control::{ControlService, scrub, sharing};
+use crate::control::takeover;
+use crate::control::{ControlService, scrub};
 use crate::disks::{DiskBackend, DiskSet, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
@@ -239,8 +240,8 @@ pub async fn run(
             )),
             reason = fatal.recv() => Err(DaemonError::Fatal(reason.unwrap_or_else(|| "all tasks ended".to_owned()))),
         };
-        engine.begin_draining();
-        drain(&engine).await;
+        engine.signals.begin_draining();
+        drain(&engine.disks).await;
         let _ = close.send(());
         drop(tasks);
         reason
@@ -424,7 +425,7 @@ fn spawn(
                 Err(error) => format!("the control API ended: {error}"),
             },
             result = reconciling => match result {
-                Ok(()) if watched.is_draining() => return,
+                Ok(()) if watched.signals.is_draining() => return,
                 Ok(()) => "the reconciling task ended".to_owned(),
                 Err(error) => format!("the reconciling task failed: {error}"),
             },
@@ -447,7 +448,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
         match event {
             DiskEvent::WantsTakeover(disk, group, client) => {
                 let engine: Arc<Engine> = Arc::clone(&engine);
-                let answer = async move { sharing::answer_gateway(&engine, disk, group, client).await };
+                let answer = async move { takeover::answer_gateway(&engine, disk, group, client).await };
                 takeovers.retain(|_, task| !task.is_finished());
                 takeovers.entry((group, client)).or_insert_with(|| spawn_boxed(answer));
             }
@@ -462,7 +463,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
             }
             DiskEvent::Recovered(disk, summary) => {
                 engine.disks.recovered(disk, &summary.groups);
-                engine.disk_serves.notify_one();
+                engine.signals.announce_disk();
                 let told = Arc::clone(&engine);
                 spawn_boxed(async move { openings::opened(&told, disk, summary.incarnation).await });
                 tracing::info!(
@@ -475,7 +476,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
                 {
                     tracing::error!(%disk, %error, "the meta group's replica cannot be used");
                 }
-                engine.wake.notify_one();
+                engine.signals.wake();
             }
             DiskEvent::MetaLeader { disk, leader, is_local } => {
                 let member = leader.and_then(|replica| engine.meta.member(replica));
@@ -505,9 +506,8 @@ async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc:
 }
 
 /// Hands every leadership over, so that clients elsewhere see a short pause rather than an election, and makes the disks fit to start.
-async fn drain(engine: &Arc<Engine>) {
-    let asked: Vec<_> = engine
-        .disks
+async fn drain(disks: &DiskSet) {
+    let asked: Vec<_> = disks
         .serving()
         .into_iter()
         .map(|(disk, thread)| {

@@ -17,6 +17,7 @@ use super::Caller;
 use super::calls::{Nature, RESTORE, STREAMS, nature};
 use super::quota::{self, Quotas};
 use crate::audit::{AuditLog, Entry};
+use crate::peers::hops;
 use crate::peers::route;
 
 /// What stands before a message: whether it is compressed, and its length.
@@ -68,7 +69,7 @@ where
         if !caller.may_be_engine() {
             route::forget_engines_words(request.headers_mut());
         }
-        let is_of_engine = request.headers().contains_key(route::HOPS);
+        let is_of_engine = request.headers().contains_key(hops::HOPS);
         let is_written = matches!(nature(&call), Nature::Changes(_)) && !is_of_engine;
         let entry = self
             .log

@@ -84,7 +84,7 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
         key_requests_fail: recent.has_key_failures(),
         writes_slow: recent.are_writes_slow(),
         catalogue_unwritten: !engine.meta.is_written(),
-        rival: engine.rival().unwrap_or_default(),
+        rival: engine.rivals.recent().unwrap_or_default(),
     }
 }
 

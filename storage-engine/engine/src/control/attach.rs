@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_api::client::{ClientId, HELD_GENERATION, STANDBY};
+use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::ids::Epoch;
 use cairn_api::state::Operation;
@@ -13,6 +13,7 @@ use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
+use crate::peers::attachment::outdated;
 pub(super) use crate::peers::attachment::{hand, holder_words};
 use crate::peers::survey::{Survey, survey};
 use crate::peers::{lookup, route, volume_state};
@@ -135,16 +136,6 @@ async fn successor(
     ClientId::of_holder(newest.holder.parse().ok()?).filter(|holder| client.precedes(*holder))
 }
 
-pub(super) fn outdated(request: &api::AttachVolumeRequest, held: u64) -> Status {
-    let mut refusal: Status = Status::failed_precondition(format!(
-        "volume '{}' was not attached: client '{}' has it under generation {held}, which is later than {}; give a higher \
-         generation, or none",
-        request.name, request.client, request.generation
-    ));
-    refusal.metadata_mut().insert(HELD_GENERATION, held.into());
-    refusal
-}
-
 /// A client connects: it may if the volume is its own still.
 pub(crate) async fn renew(
     engine: &Arc<Engine>,
@@ -157,26 +148,6 @@ pub(crate) async fn renew(
         engine.clients.note(name);
     }
     Ok(())
-}
-
-/// Takes a volume away: from whoever has it, or from one client only.
-pub(super) async fn detach(
-    engine: &Arc<Engine>,
-    volume: &VolumeRecord,
-    request: &api::DetachVolumeRequest,
-) -> Result<u64, Status> {
-    if request.client.is_empty() {
-        let epoch = hand(engine, volume, AttachmentChange::detach(request.force)).await?;
-        return Ok(epoch.get());
-    }
-    let client = ClientId::new(&request.client, request.generation)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    match hand(engine, volume, AttachmentChange::give_back(client)).await {
-        Ok(epoch) => Ok(epoch.get()),
-        // It does not have the volume any more: there is nothing to give back.
-        Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(0),
-        Err(status) => Err(status),
-    }
 }
 
 #[cfg(test)]

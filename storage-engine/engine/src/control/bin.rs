@@ -88,7 +88,7 @@ pub(super) async fn undelete(
     }
     let command: UndoCommand = UndoCommand::Undelete(item(request.volume_id, request.snapshot_id), request.name);
     engine.meta.execute(&Command::Undo(command)).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(api::UndeleteReply {})
 }
 

@@ -14,9 +14,9 @@ use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumeRecord};
 use tonic::Status;
 
 use super::admission::Turn;
+use super::diff;
 use super::encryption::DataKey;
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{diff, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
 use crate::peers::{convert, lookup, pools, volume_state};
@@ -34,7 +34,7 @@ impl AskedClone {
     fn new(catalogue: &Catalogue, request: &api::CreateVolumeRequest, volume: &VolumeRecord) -> Result<Self, Status> {
         let snapshot = match request.source_snapshot.as_str() {
             "" => None,
-            name => Some(snapshots::find(catalogue, volume, name)?),
+            name => Some(lookup::snapshot(catalogue, volume, name)?),
         };
         if request.encrypted && volume.encryption.is_none() {
             return Err(Status::failed_precondition(format!(

@@ -29,6 +29,7 @@ use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::{clones, hung, moves, overcommit, restore, terms};
 use crate::meta::group::MetaError;
+use crate::peers::quorum;
 use crate::peers::route::refuse;
 use crate::peers::{convert, feature_gates, observe, pools, survey};
 use crate::state::Engine;
@@ -104,7 +105,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         )
         .await?;
     }
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(api::Volume {
         writable_bytes: writable_bytes.unwrap_or(0),
         settings_applied: !named.is_empty() || !all.is_empty(),
@@ -242,7 +243,7 @@ async fn place_by_reports(
     wish: PlacementRequest<'_>,
     must_be_near: bool,
 ) -> Option<Placed> {
-    if !observe::is_large(catalogue) {
+    if !quorum::is_large(catalogue) {
         return None;
     }
     let mut known: BTreeMap<NodeId, Result<api::NodeInfo, String>> = observe::only_reported(engine, catalogue);
@@ -290,7 +291,7 @@ pub(super) async fn commit(
     let Some(key) = key else {
         return number_of(&engine.meta.execute(&command(None)).await?);
     };
-    let _turn = engine.encrypting.lock().await;
+    let _turn = engine.locks.encrypting().await;
     for _ in 0..RACES_MAX {
         let catalogue = engine.meta.barrier().await?;
         let next = |catalogue: &Catalogue| catalogue.cluster.as_ref().map(|cluster| cluster.next_group);

@@ -65,7 +65,7 @@ pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Statu
 
 fn belongings(engine: &Engine) -> Own {
     Own {
-        identity: engine.identity(),
+        identity: engine.identity.get(),
         disks: engine
             .disks
             .views()
@@ -126,7 +126,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
             ))
         })?;
     let directory: Option<DirectoryDisk> = DirectoryDisk::of(request)?;
-    let _one_at_a_time = engine.adding.lock().await;
+    let _one_at_a_time = engine.locks.adding().await;
     let target: Target = match &directory {
         Some(directory) => tokio::task::block_in_place(|| Target::in_directory(engine, directory, request.unnamed))?,
         None => Target::find(engine, Path::new(&request.path), request.unnamed).await?,
@@ -139,7 +139,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     }
     let disk: DiskId = take_in(engine, target, pool, count).await?;
     let added: api::Disk = wait(engine, disk).await;
-    engine.wake.notify_one();
+    engine.signals.wake();
     if let Some(DiskState::Failed(reason)) = engine.disks.regions_of(disk).pop().map(|view| view.state) {
         return Err(Status::failed_precondition(format!(
             "'{}' has failed: {reason}",
@@ -265,7 +265,7 @@ async fn change_pool(
         .map_err(|error| Status::internal(format!("the pool cannot be remembered: {error}")))?;
     engine.disks.update(disk, |region| region.config.pool.clone_from(&pool));
     tracing::info!(%disk, pool, "a disk is in another pool");
-    engine.wake.notify_one();
+    engine.signals.wake();
     until_registered(engine, disk, &pool).await;
     Ok(wait(engine, disk).await)
 }

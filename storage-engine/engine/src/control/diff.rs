@@ -20,7 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
+use crate::disks::DiskSet;
 use crate::disks::ask;
+use crate::meta::group::Meta;
 use crate::peers::{lookup, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -128,7 +130,7 @@ fn check(
 
 /// A snapshot that can be read.
 fn ready<'a>(catalogue: &'a Catalogue, volume: &VolumeRecord, name: &str) -> Result<&'a SnapshotRecord, Status> {
-    let snapshot = super::snapshots::find(catalogue, volume, name)?;
+    let snapshot = lookup::snapshot(catalogue, volume, name)?;
     let refuse = |how: &str| {
         Err(Status::failed_precondition(format!(
             "snapshot '{name}' of volume '{}' is {how}",
@@ -142,9 +144,9 @@ fn ready<'a>(catalogue: &'a Catalogue, volume: &VolumeRecord, name: &str) -> Res
     }
 }
 
-async fn ask_for(engine: &Engine, disk: DiskId, wanted: ChangesRequest) -> Result<ChangesPart, Status> {
+async fn ask_for(disks: &DiskSet, disk: DiskId, wanted: ChangesRequest) -> Result<ChangesPart, Status> {
     let unavailable = |why: String| Status::unavailable(format!("the changes cannot be listed: {why}"));
-    let thread = engine.disks.thread_of(disk);
+    let thread = disks.thread_of(disk);
     let thread = thread.ok_or_else(|| unavailable(format!("disk {disk} does not serve")))?;
     match ask(&thread, Command::Changes(wanted), PART_TIMEOUT).await {
         Ok(CommandReply::Changes(part)) => Ok(part),
@@ -156,7 +158,7 @@ async fn ask_for(engine: &Engine, disk: DiskId, wanted: ChangesRequest) -> Resul
 /// The disk here with a replica that has the snapshots, and the first part that it tells.
 async fn replica_here(engine: &Arc<Engine>, wanted: ChangesRequest) -> Option<(DiskId, ChangesPart)> {
     for (disk, _) in survey::local_groups(engine, Some(&[wanted.group].into())).await {
-        if let Ok(first) = ask_for(engine, disk, wanted).await {
+        if let Ok(first) = ask_for(&engine.disks, disk, wanted).await {
             return Some((disk, first));
         }
     }
@@ -180,9 +182,9 @@ fn stream(
             }
             let Some(next) = next else { return };
             wanted.lba = next;
-            told = match ask_for(&engine, disk, wanted).await {
+            told = match ask_for(&engine.disks, disk, wanted).await {
                 Ok(part) => Ok(part),
-                Err(status) => Err(because_it_is_gone(&engine, &request).unwrap_or(status)),
+                Err(status) => Err(because_it_is_gone(&engine.meta, &request).unwrap_or(status)),
             };
         }
     });
@@ -190,8 +192,8 @@ fn stream(
 }
 
 /// Why a stream breaks off, if it is that a snapshot was deleted meanwhile.
-fn because_it_is_gone(engine: &Engine, request: &api::DiffSnapshotsRequest) -> Option<Status> {
-    let view = engine.meta.view();
+fn because_it_is_gone(meta: &Meta, request: &api::DiffSnapshotsRequest) -> Option<Status> {
+    let view = meta.view();
     let volume = match lookup::volume_or_kept(&view, &request.volume) {
         Ok(volume) => volume,
         Err(status) => return Some(status),

@@ -9,6 +9,7 @@ use cairn_catalogue::{Domain, DrainRequest, MaintenanceCommand};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
+use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
 use crate::peers::{feature_gates, lookup, observe};
 use crate::state::Engine;
@@ -22,8 +23,8 @@ async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
 }
 
 /// A holder has one request, so its drain would end its retirement without a word.
-fn keep_retirement(engine: &Engine, id: NodeId, asked: &api::DrainNodeRequest) -> Result<(), Status> {
-    let view = engine.meta.view();
+fn keep_retirement(meta: &Meta, id: NodeId, asked: &api::DrainNodeRequest) -> Result<(), Status> {
+    let view = meta.view();
     let known: Option<&DrainRequest> = view
         .nodes
         .get(&id)
@@ -60,7 +61,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
         .nodes
         .get(&id)
         .is_some_and(|node| node.drain.retires());
-    keep_retirement(engine, id, &asked)?;
+    keep_retirement(&engine.meta, id, &asked)?;
     if asked.retire && asked.check_room && !is_retiring {
         let turn: Turn<'_> = turn(engine).await?;
         admission::retirement(&turn.catalogue, &turn.seen, id)

@@ -10,6 +10,7 @@ use cairn_catalogue::{Catalogue, NodeRecord, Terms, VolumeRecord};
 use tonic::Status;
 
 use super::terms;
+use crate::config::Config;
 use crate::peers::convert;
 use crate::state::Engine;
 
@@ -53,7 +54,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         .or_else(|| catalogue.volume_or_kept(&request.source_volume));
     let all: VolumeSpec = match base {
         Some(base) => named.clone().or(&spec_of(&catalogue, base).only(is_free_for_clones)),
-        None => with_what_fits(engine, &catalogue, named.clone(), &inherited),
+        None => with_what_fits(&engine.config, &catalogue, named.clone(), &inherited),
     };
     let fields: api::CreateVolumeRequest = all.creation(&request.name, &VolumeSpec::default());
     let was: api::CreateVolumeRequest = std::mem::take(request);
@@ -72,19 +73,19 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
 }
 
 /// Adds each inherited setting that the cluster could honour if all its nodes were up. An outage must not cost a volume its placement.
-fn with_what_fits(engine: &Engine, catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec) -> VolumeSpec {
+fn with_what_fits(config: &Config, catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec) -> VolumeSpec {
     for names in OPTIONAL {
         let is_meant = |setting: &Setting| names.contains(&setting.name);
         let more: VolumeSpec = spec.clone().or(&inherited.only(is_meant));
         let is_named: bool = spec.only(is_meant) != spec.only(|_| false);
-        if !is_named && more != spec && fits(engine, catalogue, &more) {
+        if !is_named && more != spec && fits(config, catalogue, &more) {
             spec = more;
         }
     }
     spec
 }
 
-fn fits(engine: &Engine, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
+fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
     let empty = |node: &NodeRecord| NodeReport {
         node: node.id,
         disks: Ok(node.disks.iter().map(|disk| (disk.id, disk.size_bytes)).collect()),
@@ -103,7 +104,7 @@ fn fits(engine: &Engine, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
         ..PlacementRequest::new(spec.replicas.unwrap_or(1) as usize, &pool)
     };
     placement::place(catalogue, &ideal, &wish).is_ok()
-        && terms::check_new(engine, catalogue, &Terms::default(), &wanted).is_ok()
+        && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
 }
 
 /// Refuses a repeated creation that names other settings than the volume has.

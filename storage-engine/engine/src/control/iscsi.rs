@@ -15,6 +15,7 @@ use tonic::Status;
 use super::sharing::{acquire, by_id, commit, fence, granted};
 use crate::peers::{feature_gates, lookup, volume_state};
 use crate::state::Engine;
+use crate::state::channels::Channels;
 use crate::tasks::SpawnBoxed as _;
 
 /// An engine that does not answer for so long no longer serves its exports.
@@ -23,8 +24,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PORTALS_WANTED: usize = 3;
 
 /// Asks an engine for its listener, and whether it serves the volume.
-pub(crate) async fn probe(engine: &Engine, control_address: &str, group: GroupId) -> Option<api::GetPortalReply> {
-    let mut client = engine.channels.client(control_address).ok()?;
+pub(crate) async fn probe(channels: &Channels, control_address: &str, group: GroupId) -> Option<api::GetPortalReply> {
+    let mut client = channels.client(control_address).ok()?;
     let call = client.get_portal(api::GetPortalRequest { volume_id: group.get() });
     Some(tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?.into_inner())
 }
@@ -39,7 +40,7 @@ pub(super) async fn choose_engine(
     let before: VolumeRecord = by_id(&catalogue, group)?;
     if let Some(serving) = before.sharing.writer.as_ref().filter(|serving| **serving != asking)
         && let Some(node) = catalogue.node_by_name(&serving.name)
-        && let Some(portal) = probe(engine, &node.control_address, group).await
+        && let Some(portal) = probe(&engine.channels, &node.control_address, group).await
         && portal.generation == serving.generation
     {
         return Ok(api::TakeOverReply {
@@ -141,7 +142,7 @@ async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRec
     for node in catalogue.present_nodes().cloned() {
         let (engine, group): (Arc<Engine>, GroupId) = (Arc::clone(engine), volume.group);
         probes.spawn_boxed(async move {
-            let reply: Option<api::GetPortalReply> = probe(&engine, &node.control_address, group).await;
+            let reply: Option<api::GetPortalReply> = probe(&engine.channels, &node.control_address, group).await;
             (node, reply.map(|reply| reply.address))
         });
     }

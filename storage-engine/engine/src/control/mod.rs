@@ -5,6 +5,7 @@ mod activity;
 mod admission;
 pub(crate) mod attach;
 mod bin;
+mod catalogue_watch;
 pub mod clones;
 mod cluster;
 mod create;
@@ -40,6 +41,7 @@ mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sleep;
 pub mod snapshots;
+pub(crate) mod takeover;
 pub(crate) mod tenants;
 mod terms;
 mod tokens;
@@ -59,7 +61,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
-use crate::peers::{catalogue_watch, changed};
+use crate::peers::changed;
 use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report, route, survey, traffic};
 use crate::reconcile::{hold, init, join, openings, repairs};
 use crate::state::Engine;
@@ -228,7 +230,7 @@ impl Control for ControlService {
     }
 
     async fn take_over(&self, request: Request<api::TakeOverRequest>) -> Reply<api::TakeOverReply> {
-        sharing::take_over(&self.engine, request).await
+        takeover::take_over(&self.engine, request).await
     }
 
     async fn get_portal(&self, request: Request<api::GetPortalRequest>) -> Reply<api::GetPortalReply> {
@@ -505,7 +507,7 @@ impl Control for ControlService {
         );
         Ok(Response::new(api::PingReply {
             node_id: self.engine.node().to_string(),
-            salvages: remains::salvages(&self.engine),
+            salvages: remains::salvages(&self.engine.meta),
         }))
     }
 
@@ -613,7 +615,8 @@ impl Control for ControlService {
 
     async fn get_usage(&self, request: Request<api::GetUsageRequest>) -> Reply<api::UsageReport> {
         on_leader!(&self.engine, request, get_usage, |engine, request| usage::get(
-            &engine, request
+            &engine.meta,
+            request
         ))
     }
 

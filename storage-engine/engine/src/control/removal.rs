@@ -69,7 +69,7 @@ pub(super) async fn remove(
             engine.meta.execute(&Command::GiveUpDisk(disk.id)).await?;
         }
     }
-    engine.wake.notify_one();
+    engine.signals.wake();
     tracing::info!(node = node.name, id = %node.id, "a node that is gone is removed");
     let view = engine.meta.view();
     let disks = node.disks.iter().filter_map(|disk| view.replacements.get(&disk.id));

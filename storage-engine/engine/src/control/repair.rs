@@ -90,7 +90,7 @@ async fn supply_here(
     member: Member,
     pieces: Vec<api::RestoredPiece>,
 ) -> Result<api::RepairVolumeReply, Status> {
-    let cipher: Option<Arc<VolumeCipher>> = restore::cipher_of(engine, catalogue, volume).await?;
+    let cipher: Option<Arc<VolumeCipher>> = restore::cipher_of(&engine.keys, catalogue, volume).await?;
     let stored = |mut piece: api::RestoredPiece| {
         // A backup keeps no zeros, but a lost block has a checksum, so they were written.
         if piece.data.is_empty() {
@@ -99,7 +99,7 @@ async fn supply_here(
         restore::stored(cipher.as_deref(), piece)
     };
     let pieces: Vec<Supplied> = pieces.into_iter().map(stored).collect::<Result<_, _>>()?;
-    match repairs::ask_core(engine, (member.disk, volume.group), RepairStep::Supply(pieces)).await? {
+    match repairs::ask_core(&engine.disks, (member.disk, volume.group), RepairStep::Supply(pieces)).await? {
         CommandReply::Count(blocks) => Ok(api::RepairVolumeReply {
             repaired_blocks: blocks as u64,
         }),

@@ -90,7 +90,7 @@ async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId) -> Result<api::Re
             fates::note_if_last(engine, *old, Fate::Removed).await?;
         }
         engine.meta.execute(&command).await?;
-        engine.wake.notify_one();
+        engine.signals.wake();
         tracing::info!(%old, %new, "a disk is to be replaced");
     }
     drop(turn);

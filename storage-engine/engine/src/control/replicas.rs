@@ -36,7 +36,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
         } else {
             change(engine, &request.name, wanted).await?;
         }
-        engine.wake.notify_one();
+        engine.signals.wake();
         tracing::info!(
             volume = volume.name,
             from = had,

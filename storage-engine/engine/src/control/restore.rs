@@ -22,6 +22,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::encryption;
 use crate::disks::{AskError, DiskThread, ask};
+use crate::keys::Keyring;
 use crate::peers::{feature_gates, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -110,7 +111,7 @@ pub(super) async fn open(
                 .into_inner(),
         ));
     }
-    let cipher: Option<Arc<VolumeCipher>> = cipher_of(engine, &catalogue, volume).await?;
+    let cipher: Option<Arc<VolumeCipher>> = cipher_of(&engine.keys, &catalogue, volume).await?;
     let session = Arc::new(Session {
         group,
         generation,
@@ -150,12 +151,12 @@ async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::Rest
 
 /// What the volume's blocks are stored with, if it is encrypted.
 pub(super) async fn cipher_of(
-    engine: &Engine,
+    keys: &Keyring,
     catalogue: &Catalogue,
     volume: &VolumeRecord,
 ) -> Result<Option<Arc<VolumeCipher>>, Status> {
     let Some(key) = &volume.encryption else { return Ok(None) };
-    let opened = engine.keys.open(encryption::owner(catalogue, volume.group)?, key).await;
+    let opened = keys.open(encryption::owner(catalogue, volume.group)?, key).await;
     opened.map(Some).map_err(|error| Status::unavailable(error.to_string()))
 }
 

@@ -178,7 +178,7 @@ pub(super) async fn revert(
     if request.to.is_empty() {
         return Ok(api::RevertProgress::default());
     }
-    let target: SnapshotId = snapshots::find(&catalogue, volume, &request.to)?.id;
+    let target: SnapshotId = lookup::snapshot(&catalogue, volume, &request.to)?.id;
     let command: UndoCommand = UndoCommand::Revert {
         group: volume.group,
         target,

@@ -83,7 +83,7 @@ pub(super) async fn volume(
         snapshots,
     };
     engine.meta.execute(&Command::Salvage(complete)).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     tracing::warn!(volume = volume.name, from = reply.node, "a volume is salvaged");
     Ok(reply)
 }
@@ -257,7 +257,7 @@ pub(super) async fn replica(
     ask(&thread, CoreCommand::ChangeMembers { group, change }, TIMEOUT)
         .await
         .map_err(|error| unfinished(&error))?;
-    let groups = survey::groups_by_disk(engine, None)
+    let groups = survey::groups_by_disk(&engine.disks, None)
         .await
         .remove(&disk)
         .unwrap_or_default();
@@ -279,7 +279,7 @@ pub(super) async fn cluster(
     request: Request<api::SalvageClusterRequest>,
 ) -> Result<api::SalvageReply, Status> {
     route::require_cluster(engine)?;
-    let one_at_a_time = engine.initialising.lock().await;
+    let one_at_a_time = engine.locks.initialising().await;
     let (best, left): (Catalogue, Left) = what_is_left(engine, &request.get_ref().engines).await?;
     refuse_with_quorum(&best, &left)?;
     let founder = left.nodes.iter().find_map(|node| best.nodes.get(node));
@@ -321,7 +321,7 @@ pub(super) async fn cluster(
         let planned: LogIndex = next.applied;
         engine.meta.keep_copy(next);
         engine.meta.fence().await;
-        engine.wake.notify_one();
+        engine.signals.wake();
         let mut view = engine.meta.watch_view();
         let founded = tokio::time::timeout(TIMEOUT, view.wait_for(|view| view.applied > planned)).await;
         founded
@@ -335,7 +335,11 @@ pub(super) async fn cluster(
 async fn what_is_left(engine: &Arc<Engine>, others: &[String]) -> Result<(Catalogue, Left), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let is_unknown = |address: &String| view.nodes.values().all(|node| node.control_address != *address);
-    let strangers = others.iter().cloned().chain(engine.hints()).filter(is_unknown);
+    let strangers = others
+        .iter()
+        .cloned()
+        .chain(engine.hints.addresses())
+        .filter(is_unknown);
     let theirs: Option<Catalogue> = remains::best_catalogue(engine, strangers.collect()).await;
     let newer: Option<&Catalogue> = theirs.as_ref().filter(|copy| copy.applied > view.applied);
     let mut nodes: Vec<NodeRecord> = newer.unwrap_or(&view).nodes.values().cloned().collect();

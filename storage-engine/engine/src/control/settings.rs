@@ -34,7 +34,7 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
     let admitted = overcommit::admit(engine, growth).await?;
     exempt::execute(engine, &Command::ResizeVolume { group, size_bytes }, request.actor()).await?;
     drop(admitted);
-    engine.wake.notify_one();
+    engine.signals.wake();
     present(engine, group).await
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest
         burst_ms: request.burst_ms,
     };
     engine.meta.execute(&Command::LimitVolume { group, change }).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     present(engine, group).await
 }
 

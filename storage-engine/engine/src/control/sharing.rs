@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use cairn_api::block::BlockError;
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::ids::{DiskId, Epoch, GroupId};
+use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
 use cairn_core::event::{AttachmentChange, Command as CoreCommand};
 use tonic::{Code, Request, Response, Status};
 
-use super::attach::{self, hand};
+use crate::peers::attachment::{self, hand};
 use crate::peers::{feature_gates, lookup, on_leader, route, volume_state};
 use crate::state::Engine;
 
@@ -101,7 +100,7 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
     let before: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Share).await?;
     let own: Option<&Sharer> = before.sharing.clients().find(|own| own.name == request.client);
     if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {
-        return Err(attach::outdated(&request, own.generation));
+        return Err(attachment::outdated(&request, own.generation));
     }
     let client: Sharer = Sharer {
         name: request.client.clone(),
@@ -142,7 +141,7 @@ pub(super) async fn detach(
         }
         require_unshared(engine, volume).await?;
     }
-    let epoch: u64 = attach::detach(engine, volume, asked).await?;
+    let epoch: u64 = attachment::detach(engine, volume, asked).await?;
     Ok(Response::new(api::DetachVolumeReply { epoch }))
 }
 
@@ -162,34 +161,11 @@ async fn withdraw(engine: &Arc<Engine>, request: api::DetachVolumeRequest) -> Re
         // An ordinary client may still have it.
         0 => {
             require_term(engine, &volume).await?;
-            attach::detach(engine, &volume, &request).await?
+            attachment::detach(engine, &volume, &request).await?
         }
         epoch => epoch,
     };
     Ok(api::DetachVolumeReply { epoch })
-}
-
-/// `TakeOver`, on the meta leader wherever that is.
-pub(crate) async fn take_over(
-    engine: &Arc<Engine>,
-    request: Request<api::TakeOverRequest>,
-) -> Result<Response<api::TakeOverReply>, Status> {
-    on_leader!(engine, request, take_over, |engine, request| grant(&engine, request))
-}
-
-async fn grant(engine: &Arc<Engine>, request: api::TakeOverRequest) -> Result<api::TakeOverReply, Status> {
-    let group: GroupId = GroupId(request.volume_id);
-    let client: Sharer = Sharer {
-        name: request.client,
-        generation: request.generation,
-    };
-    if request.iscsi {
-        return super::iscsi::choose_engine(engine, group, client).await;
-    }
-    granted(
-        &commit(engine, group, SharingChange::TakeOver(client.clone())).await?,
-        &client,
-    )
 }
 
 /// The reply to `client`, unless another change has overtaken its own.
@@ -218,35 +194,4 @@ pub(crate) fn update(volume: &VolumeRecord, writer: Sharer, term: u64) -> CoreCo
         ..volume.clone()
     }
     .update()
-}
-
-/// Answers a gateway that holds a client's writes. Without a quorum there is no answer, and it asks again.
-pub(crate) async fn answer_gateway(engine: &Arc<Engine>, disk: DiskId, group: GroupId, client: ClientId) -> Option<()> {
-    let volume: VolumeRecord = match by_id(&engine.meta.view(), group) {
-        Ok(volume) if volume.sharing.client(client).is_some() => volume,
-        _ => by_id(&*route::current_catalogue(engine).await.ok()?, group).ok()?,
-    };
-    let thread = engine.disks.thread_of(disk)?;
-    let mut error: BlockError = BlockError::Fenced {
-        current: volume.sharing.term,
-    };
-    if let Some(sharer) = volume.sharing.client(client) {
-        let request: api::TakeOverRequest = api::TakeOverRequest {
-            volume_id: group.get(),
-            client: sharer.name.clone(),
-            generation: sharer.generation,
-            iscsi: false,
-        };
-        match take_over(engine, Request::new(request)).await {
-            // This starts the writes, unless the volume itself has fenced that term.
-            Ok(reply) => thread.command(update(&volume, sharer.clone(), reply.get_ref().term), Box::new(|_| {})),
-            Err(refusal) if refusal.code() == Code::FailedPrecondition => {
-                tracing::warn!(reason = refusal.message(), "a write to a shared volume is refused");
-                error = BlockError::Io(refusal.message().to_owned());
-            }
-            Err(_) => return None,
-        }
-    }
-    thread.command(CoreCommand::RefuseTakeover { group, client, error }, Box::new(|_| {}));
-    Some(())
 }

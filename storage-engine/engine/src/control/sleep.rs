@@ -223,7 +223,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
     {
         end_attempts(engine, volume).await?;
     }
-    engine.wake.notify_one();
+    engine.signals.wake();
     create::until_it_serves(engine, replaced?).await
 }
 
@@ -310,7 +310,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
             let group: GroupId = relocate(engine, &turn, volume).await?;
             engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;
             drop(turn);
-            engine.wake.notify_one();
+            engine.signals.wake();
             return create::until_it_serves(engine, group).await;
         }
         if volume.policy.tier.is_asleep {

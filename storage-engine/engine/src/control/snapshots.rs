@@ -32,16 +32,6 @@ const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two looks: making a snapshot takes two commits.
 const PAUSE: Duration = Duration::from_millis(10);
 
-pub(super) fn find<'a>(
-    catalogue: &'a Catalogue,
-    volume: &VolumeRecord,
-    name: &str,
-) -> Result<&'a SnapshotRecord, Status> {
-    catalogue
-        .snapshot_by_name(volume.group, name)
-        .ok_or_else(|| Status::not_found(format!("there is no snapshot '{name}' of volume '{}'", volume.name)))
-}
-
 /// On the meta leader: commits, and waits until the volume's leader has made it.
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     check_snapshot_name(&request.name).map_err(MetaError::from)?;
@@ -144,7 +134,7 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_with(engine, |known| has(known, &request.volume, &request.name)).await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
-    let snapshot = find(&catalogue, volume, &request.name)?;
+    let snapshot = lookup::snapshot(&catalogue, volume, &request.name)?;
     let survey = survey::survey_with_snapshots(engine, &catalogue, Some(volume)).await;
     Ok(convert::snapshot(
         &catalogue,
@@ -165,7 +155,7 @@ pub(super) async fn delete(
 ) -> Result<api::DeleteSnapshotReply, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
-    let record: &SnapshotRecord = find(&catalogue, volume, &request.name)?;
+    let record: &SnapshotRecord = lookup::snapshot(&catalogue, volume, &request.name)?;
     let key = (volume.group, record.id);
     let (group, snapshot) = key;
     let is_second_name: bool = record.name != request.name;

@@ -32,7 +32,7 @@ pub(super) async fn set_quota(
         .meta
         .execute(&TenancyCommand::SetQuota(request.tenant, quota).into())
         .await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(api::SetQuotaReply {})
 }
 

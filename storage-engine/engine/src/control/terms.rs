@@ -9,15 +9,14 @@ use cairn_catalogue::commands::terms::check;
 use cairn_catalogue::{Catalogue, Terms, VolumeRecord};
 use tonic::Status;
 
+use crate::config::Config;
 use crate::peers::route::refuse;
 use crate::peers::{convert, feature_gates, pools};
 use crate::state::Engine;
 
-pub(super) fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
+pub(super) fn check_new(config: &Config, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
     check(new).map_err(refuse)?;
-    if engine.config.usage_interval_s == 0
-        && (new.cold_after_s > old.cold_after_s || new.sleep_after_s > old.sleep_after_s)
-    {
+    if config.usage_interval_s == 0 && (new.cold_after_s > old.cold_after_s || new.sleep_after_s > old.sleep_after_s) {
         return Err(Status::failed_precondition(
             "idle volumes are found by metering, which is off: set usage_interval_s of the engines, or usageIntervalSeconds of the StorageCluster, to 3600",
         ));
@@ -41,7 +40,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
     } else {
         inherited.clone()
     };
-    check_new(engine, &catalogue, &inherited, &terms)?;
+    check_new(&engine.config, &catalogue, &inherited, &terms)?;
     let quota = catalogue.accounts.quotas.get(&terms.tenant);
     if !feature_gates::are_known(engine, &catalogue, Feature::Tenancy) {
         // Every claim names its tenant, and must not wait for the end of an upgrade. The operator adds it afterwards.

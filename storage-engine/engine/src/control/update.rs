@@ -90,7 +90,7 @@ async fn apply(
     }
     if let Some((old, new)) = &update.terms {
         feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
-        terms::check_new(engine, &catalogue, old, new)?;
+        terms::check_new(&engine.config, &catalogue, old, new)?;
         if volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
             engine.meta.execute(&record_of(&catalogue, volume)).await?;
         }
@@ -108,7 +108,7 @@ async fn apply(
     if zone_turn.take().is_some() || update.is_strict == Some(true) {
         engine.planning.planner.lock().await.plan_soon();
     }
-    engine.wake.notify_one();
+    engine.signals.wake();
     settings::present(engine, volume.group).await
 }
 

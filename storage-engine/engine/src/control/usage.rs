@@ -10,6 +10,7 @@ use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Accounts, BackupReport, BackupSpace, Catalogue, Month, TenancyCommand, UsageRow};
 use tonic::Status;
 
+use crate::meta::group::Meta;
 use crate::peers::feature_gates;
 use crate::state::Engine;
 
@@ -34,8 +35,8 @@ fn row((key, own): (&String, &UsageRow)) -> api::UsageRow {
     }
 }
 
-pub(super) async fn get(engine: &Arc<Engine>, request: api::GetUsageRequest) -> Result<api::UsageReport, Status> {
-    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+pub(super) async fn get(meta: &Meta, request: api::GetUsageRequest) -> Result<api::UsageReport, Status> {
+    let catalogue: Arc<Catalogue> = meta.barrier().await?;
     let accounts: &Accounts = &catalogue.accounts;
     let usage: Arc<Month> = accounts.months.get(&request.month).cloned().unwrap_or_default();
     let idle = catalogue.visible_volumes().filter_map(|volume| {

@@ -112,7 +112,7 @@ pub(super) async fn delete(
             },
         };
         engine.meta.execute(&command).await?;
-        engine.wake.notify_one();
+        engine.signals.wake();
     }
     let deadline = Instant::now() + DELETE_TIMEOUT;
     let is_there = |group| {

@@ -16,6 +16,7 @@ use super::RateLimit;
 use super::greetings::Greetings;
 use crate::config::Listener;
 use crate::disks::DiskThread;
+use crate::meta::group::Meta;
 use crate::peers::data_probe;
 use crate::state::Engine;
 
@@ -146,8 +147,8 @@ async fn hear(engine: &Engine, stream: TcpStream) -> Result<(Accepted, Hello), R
 
 /// Whether the catalogue knows the disk, or the node, as another one's than the certificate names. What it does not know yet is believed: it
 /// comes over these links.
-fn is_anothers(engine: &Engine, hello: &Hello, identity: &Identity) -> bool {
-    let view = engine.meta.view();
+fn is_anothers(meta: &Meta, hello: &Hello, identity: &Identity) -> bool {
+    let view = meta.view();
     let mut nodes = view.nodes.values();
     nodes.any(|node| {
         let is_meant = node.id == hello.from_node || node.disks.iter().any(|disk| disk.id == hello.from_disk);
@@ -161,13 +162,13 @@ fn judge(engine: &Engine, hello: &Hello, identity: Option<&Identity>) -> Result<
     }
     match engine.cluster() {
         // Another salvage has the same volumes on the same replicas, which its clients must not reach.
-        Some(cluster) if cluster == hello.cluster && !engine.is_rival_node(hello.from_node) => {}
+        Some(cluster) if cluster == hello.cluster && !engine.rivals.contains(hello.from_node) => {}
         Some(_) => return Err(HelloCode::WrongCluster),
         // While a cluster is being made, engines that are members already knock at those that are not yet.
         None => return Err(HelloCode::DiskNotReady),
     }
     match identity {
-        Some(identity) if is_anothers(engine, hello, identity) => return Err(HelloCode::NotItsDisk),
+        Some(identity) if is_anothers(&engine.meta, hello, identity) => return Err(HelloCode::NotItsDisk),
         None if hello.is_fallback && engine.credentials.is_some() => return Err(HelloCode::WantsTls),
         Some(_) | None => {}
     }

@@ -21,6 +21,7 @@ use crate::control::attach::{self, Opener};
 use crate::control::encryption;
 use crate::control::sleep;
 use crate::disks::DiskThread;
+use crate::keys::Keyring;
 use crate::peers::route;
 use crate::state::Engine;
 
@@ -192,7 +193,7 @@ impl<'a> Lookups<'a> {
     async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
         self.last = None;
         let (name, opener) = attach::parse_export(export).map_err(Refusal::Refused)?;
-        if self.engine.is_draining() {
+        if self.engine.signals.is_draining() {
             return Err(Refusal::ShuttingDown.into());
         }
         if self.engine.cluster().is_none() {
@@ -314,27 +315,27 @@ async fn current_cipher(
     known: &Catalogue,
     volume: &VolumeRecord,
 ) -> Result<Option<Arc<VolumeCipher>>, Miss> {
-    let refusal = match cipher_of(engine, known, volume).await {
+    let refusal = match cipher_of(&engine.keys, known, volume).await {
         Ok(cipher) => return Ok(cipher),
         Err(refusal) => refusal,
     };
     let current = route::current_catalogue(engine).await?;
     match current.volumes.get(&volume.group) {
-        Some(now) if now.encryption != volume.encryption => Ok(cipher_of(engine, &current, now).await?),
+        Some(now) if now.encryption != volume.encryption => Ok(cipher_of(&engine.keys, &current, now).await?),
         _ => Err(refusal.into()),
     }
 }
 
 /// Unwraps the key of an encrypted volume. A key service that is away keeps a volume from being opened, not those that are.
 async fn cipher_of(
-    engine: &Engine,
+    keys: &Keyring,
     catalogue: &Catalogue,
     volume: &VolumeRecord,
 ) -> Result<Option<Arc<VolumeCipher>>, Refusal> {
     let Some(key) = &volume.encryption else { return Ok(None) };
     let refuse = |reason: String| Refusal::Refused(format!("volume '{}' cannot be decrypted: {reason}", volume.name));
     let owner = encryption::owner(catalogue, volume.group).map_err(|status| refuse(status.message().to_owned()))?;
-    match engine.keys.open(owner, key).await {
+    match keys.open(owner, key).await {
         Ok(cipher) => Ok(Some(cipher)),
         Err(error) => {
             tracing::warn!(volume = volume.name, %error, "an encrypted volume is not opened");

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::exports::{LOCAL, Lookups, Refusal};
 use super::nbd_tls::NbdTls;
 use super::{RateLimit, resume};
+use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
@@ -86,7 +87,7 @@ pub fn spawn(
 /// Accepts on TCP until the engine drains.
 async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, mut tls: NbdTls) {
     let limit = Arc::new(RateLimit::new());
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 // Small requests wait for nothing; if the option is refused, the connection works all the same.
@@ -108,7 +109,7 @@ async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, mut tls: NbdTls) 
 /// Accepts on a unix socket until the engine drains. No TLS there: the file's permissions guard it.
 async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
     let limit = Arc::new(RateLimit::new());
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         match listener.accept().await {
             Ok((stream, _)) => {
                 start(
@@ -158,7 +159,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 ) {
     let Some(counted) = Negotiating::begin(engine) else {
         report(
-            engine,
+            &engine.metrics,
             limit,
             &remote,
             &format!("{} connections are open already", engine.config.nbd.connections_max),
@@ -168,14 +169,14 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
     spawn_boxed(async move {
         if let Err(problem) = serve_one(&engine, stream, &remote, policy, hand_over).await {
-            report(&engine, &limit, &remote, &problem);
+            report(&engine.metrics, &limit, &remote, &problem);
         }
         drop(counted);
     });
 }
 
-fn report(engine: &Engine, limit: &RateLimit, remote: &str, problem: &str) {
-    engine.metrics.nbd_refused.fetch_add(1, Ordering::Relaxed);
+fn report(metrics: &Metrics, limit: &RateLimit, remote: &str, problem: &str) {
+    metrics.nbd_refused.fetch_add(1, Ordering::Relaxed);
     if let Some(suppressed) = limit.allow() {
         tracing::warn!(
             remote,

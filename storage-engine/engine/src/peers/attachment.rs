@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::STANDBY;
+use cairn_api::client::{ClientId, HELD_GENERATION, STANDBY};
+use cairn_api::control as api;
 use cairn_api::history::REVERT_HOLDER;
 use cairn_api::ids::{Epoch, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
@@ -77,4 +78,34 @@ pub(crate) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
     } else {
         format!("client '{name}'")
     }
+}
+
+/// Takes a volume away: from whoever has it, or from one client only.
+pub(crate) async fn detach(
+    engine: &Arc<Engine>,
+    volume: &VolumeRecord,
+    request: &api::DetachVolumeRequest,
+) -> Result<u64, Status> {
+    if request.client.is_empty() {
+        let epoch = hand(engine, volume, AttachmentChange::detach(request.force)).await?;
+        return Ok(epoch.get());
+    }
+    let client = ClientId::new(&request.client, request.generation)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    match hand(engine, volume, AttachmentChange::give_back(client)).await {
+        Ok(epoch) => Ok(epoch.get()),
+        // It does not have the volume any more: there is nothing to give back.
+        Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(0),
+        Err(status) => Err(status),
+    }
+}
+
+pub(crate) fn outdated(request: &api::AttachVolumeRequest, held: u64) -> Status {
+    let mut refusal: Status = Status::failed_precondition(format!(
+        "volume '{}' was not attached: client '{}' has it under generation {held}, which is later than {}; give a higher \
+         generation, or none",
+        request.name, request.client, request.generation
+    ));
+    refusal.metadata_mut().insert(HELD_GENERATION, held.into());
+    refusal
 }

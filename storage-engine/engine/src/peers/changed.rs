@@ -9,6 +9,7 @@ use cairn_catalogue::observation::{Observation, ReplicaReport};
 use cairn_catalogue::{Catalogue, VolumeKey, VolumeRecord};
 use tonic::Status;
 
+use super::quorum;
 use super::survey::{self, Survey};
 use super::{convert, observe};
 use crate::state::Engine;
@@ -92,7 +93,7 @@ impl KnownReplicas {
     /// As [`observe::add_replicas`]. Returns the catalogue that the replicas are of.
     pub(crate) async fn add_to(&mut self, engine: &Arc<Engine>, seen: &mut Observation) -> Arc<Catalogue> {
         let view: Arc<Catalogue> = engine.meta.view();
-        if !observe::is_large(&view) {
+        if !quorum::is_large(&view) {
             observe::add_replicas(engine, &view, seen).await;
             return view;
         }

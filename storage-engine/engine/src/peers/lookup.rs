@@ -1,5 +1,6 @@
 //! Volumes and nodes by the names that requests give.
 
+use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::{Catalogue, Group, NodeRecord, VolumeRecord};
 use tonic::Status;
 
@@ -31,4 +32,15 @@ pub(crate) fn node<'a>(catalogue: &'a Catalogue, asked: &str) -> Result<&'a Node
         let names: Vec<&str> = catalogue.nodes.values().map(|node| node.name.as_str()).collect();
         Status::not_found(format!("there is no node '{asked}'; there are {}", names.join(", ")))
     })
+}
+
+/// A volume's snapshot of this name.
+pub(crate) fn snapshot<'a>(
+    catalogue: &'a Catalogue,
+    volume: &VolumeRecord,
+    name: &str,
+) -> Result<&'a SnapshotRecord, Status> {
+    catalogue
+        .snapshot_by_name(volume.group, name)
+        .ok_or_else(|| Status::not_found(format!("there is no snapshot '{name}' of volume '{}'", volume.name)))
 }

@@ -25,6 +25,7 @@ pub(crate) mod data_probe;
 pub(crate) mod fates;
 pub(crate) mod feature_gates;
 pub(crate) mod gather;
+pub(crate) mod hops;
 pub(crate) mod lookup;
 pub(crate) mod lost;
 pub(crate) mod node;

@@ -1,7 +1,6 @@
 //! The status that this engine reports: identity, addresses, disks and role in the meta group.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use cairn_api::control as api;
 use cairn_api::ids::DiskId;
@@ -18,7 +17,7 @@ const NAMED_MAX: usize = 3;
 /// This engine's identity, addresses, disks and place in the meta group.
 pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
     let counts: BTreeMap<DiskId, usize> = survey::local_counts(engine).await;
-    let identity = engine.identity();
+    let identity = engine.identity.get();
     let disks = engine
         .disks
         .views()
@@ -56,7 +55,7 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
         rules: cairn_api::features::RULES,
         zone: engine.config.domain.zone.clone(),
         rack: engine.config.domain.rack.clone(),
-        heard_revision: engine.heard.load(Ordering::Relaxed),
+        heard_revision: engine.signals.told_revision(),
         meta_leader: engine.meta_leader_name().unwrap_or_default(),
         meta_member: engine.meta.is_member() || engine.meta.view().is_meta_member(identity.node),
     }

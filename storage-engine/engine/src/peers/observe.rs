@@ -10,12 +10,10 @@ use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, NodeRecord};
 
+use super::quorum;
 use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
-
-/// Up to so many nodes, every engine is simply asked.
-const ASKED_MAX: usize = 7;
 
 /// What is wrong with a node whose engine cannot be asked.
 pub(crate) const SILENT: &str = "does not answer";
@@ -26,11 +24,6 @@ pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);
 /// Asks all nodes at once; the answers are in the catalogue's order.
 pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
     ask_some(engine, catalogue, |_| true).await
-}
-
-/// Whether asking every engine is too expensive for routine work.
-pub(crate) fn is_large(catalogue: &Catalogue) -> bool {
-    catalogue.nodes.len() > ASKED_MAX
 }
 
 /// Whether a report agrees with all that the catalogue says of its node.
@@ -55,7 +48,7 @@ pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<
     catalogue
         .nodes
         .values()
-        .filter(|node| is_large(catalogue) && !unreachable.contains(&node.id))
+        .filter(|node| quorum::is_large(catalogue) && !unreachable.contains(&node.id))
         .filter_map(reported)
         .collect()
 }

@@ -13,6 +13,7 @@ use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::{Request, Response, Status};
 
 use super::observe::{self, SILENT, healthy_disks};
+use super::quorum;
 use super::{convert, route};
 use crate::state::Engine;
 
@@ -117,7 +118,7 @@ pub(crate) async fn serve(
     let asked: api::ListPoolsRequest = request.get_ref().clone();
     route::require_cluster(engine)?;
     let is_forwarded: bool = route::was_forwarded(&request);
-    let is_for_leader: bool = is_forwarded || observe::is_large(&engine.meta.view()) && engine.meta.has_leader();
+    let is_for_leader: bool = is_forwarded || quorum::is_large(&engine.meta.view()) && engine.meta.has_leader();
     if !is_for_leader {
         return list(engine, route::catalogue_soon(engine).await?, &asked)
             .await

@@ -57,7 +57,7 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
             Err(MetaError::Refused(Refusal::NotFound(_))) => {}
             Err(error) => return Err(error.into()),
         }
-        engine.wake.notify_one();
+        engine.signals.wake();
     }
     Ok(api::BinEntries { entries })
 }

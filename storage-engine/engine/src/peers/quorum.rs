@@ -91,3 +91,11 @@ pub(crate) async fn lost(engine: &Arc<Engine>) -> Status {
         }
     }
 }
+
+/// Up to so many nodes, every engine is simply asked.
+const ASKED_MAX: usize = 7;
+
+/// Whether asking every engine is too expensive for routine work.
+pub(crate) fn is_large(catalogue: &Catalogue) -> bool {
+    catalogue.nodes.len() > ASKED_MAX
+}

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::{convert, survey};
 use crate::disks::{DiskState, ask};
+use crate::meta::group::Meta;
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
@@ -77,7 +78,7 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
         reply.is_starting |= matches!(view.state, DiskState::Claimed | DiskState::Recovering);
         reply.has_disk |= view.state == DiskState::Ok;
     }
-    let told = survey::groups_by_disk(engine, None).await;
+    let told = survey::groups_by_disk(&engine.disks, None).await;
     let mut serving = engine.disks.serving().into_iter();
     reply.is_starting |= serving.any(|(disk, thread)| !told.contains_key(&disk) && !thread.is_unresponsive());
     for (disk, groups) in told {
@@ -159,7 +160,7 @@ pub(crate) async fn gather(
             Err(_) => continue,
         };
         let theirs: Option<Catalogue> = own_cluster(engine, &reply);
-        if theirs.as_ref().is_some_and(|copy| is_rival(engine, copy)) {
+        if theirs.as_ref().is_some_and(|copy| is_rival(&engine.meta, copy)) {
             continue;
         }
         left.nodes.extend(reply.has_disk.then_some(node.id));
@@ -185,13 +186,13 @@ pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<Str
         .await
         .into_iter()
         .flatten()
-        .filter(|copy| !is_rival(engine, copy))
+        .filter(|copy| !is_rival(&engine.meta, copy))
         .max_by_key(|copy| copy.applied)
 }
 
 /// Whether a catalogue is from another salvage than the one here, neither of which knew of the other.
-pub(crate) fn is_rival(engine: &Engine, other: &Catalogue) -> bool {
-    engine.meta.view().is_rival_of(other)
+pub(crate) fn is_rival(meta: &Meta, other: &Catalogue) -> bool {
+    meta.view().is_rival_of(other)
 }
 
 /// Another engine's own copy of this cluster's catalogue.
@@ -209,23 +210,18 @@ fn own_cluster(engine: &Engine, reply: &api::GetRemainsReply) -> Option<Catalogu
 }
 
 /// The catalogue's count of salvages, as known here.
-pub(crate) fn salvages(engine: &Engine) -> u64 {
-    engine
-        .meta
-        .view()
-        .cluster
-        .as_ref()
-        .map_or(0, |cluster| cluster.salvages)
+pub(crate) fn salvages(meta: &Meta) -> u64 {
+    meta.view().cluster.as_ref().map_or(0, |cluster| cluster.salvages)
 }
 
 /// Whether an engine with this count knows of more salvages, or of one that this engine's catalogue does not come from.
-fn is_news(engine: &Engine, count: u64) -> bool {
-    count > salvages(engine) || !engine.meta.view().descends_from(generation::of(count))
+fn is_news(meta: &Meta, count: u64) -> bool {
+    count > salvages(meta) || !meta.view().descends_from(generation::of(count))
 }
 
 /// [`catch_up`] in the background, for both ends of a ping: an old meta group may have forgotten the survivors, and never ask them.
 pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
-    if is_news(engine, count) {
+    if is_news(&engine.meta, count) {
         let (engine, address): (Arc<Engine>, String) = (Arc::clone(engine), address.to_owned());
         spawn_boxed(async move { catch_up(&engine, &address, count).await });
     }
@@ -234,14 +230,14 @@ pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
 /// Another engine has told its count of salvages. If that is news, its catalogue is taken at once: replicas here may be fenced, and may
 /// have a quorum of their own that would never tell of it.
 pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
-    if !is_news(engine, count) {
+    if !is_news(&engine.meta, count) {
         return;
     }
     let Some(copy) = catalogue_at(engine, address).await else {
         return;
     };
-    if is_rival(engine, &copy) {
-        if engine.rival().is_none() {
+    if is_rival(&engine.meta, &copy) {
+        if engine.rivals.recent().is_none() {
             tracing::error!(
                 other = address,
                 "this engine and that one are from two different salvages of the cluster, and cannot work together: see \
@@ -249,7 +245,7 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
             );
         }
         let node: Option<&NodeRecord> = copy.nodes.values().find(|node| node.control_address == address);
-        engine.note_rival(address, node.map(|node| node.id));
+        engine.rivals.note(address, node.map(|node| node.id));
     } else if copy.supersedes(&engine.meta.view()) {
         tracing::warn!(
             from = address,
@@ -257,6 +253,6 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
         );
         engine.meta.keep_copy(copy);
         engine.meta.fence().await;
-        engine.wake.notify_one();
+        engine.signals.wake();
     }
 }

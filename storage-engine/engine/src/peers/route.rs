@@ -14,16 +14,15 @@ use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
+use super::hops::{self, HOPS};
 use super::{catalogue_watch, quorum};
 use crate::config::address;
+use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
 pub use crate::state::channels::Client;
 use crate::tasks::spawn_boxed;
 
-/// Marks a request that an engine has passed on, with the number of times: two engines that each take the other for the leader
-/// must not send it to and fro.
-pub(crate) const HOPS: &str = "cairn-hops";
 /// An engine outside the meta group asks a member, which may ask the leader.
 const HOPS_MAX: u32 = 2;
 /// Marks the refusal of an engine that does not lead, so that the asker goes on looking.
@@ -77,33 +76,19 @@ fn no_leader(text: impl Into<String>) -> Status {
     Status::with_metadata(Code::Unavailable, text, metadata)
 }
 
-pub(super) fn hops(metadata: &MetadataMap) -> u32 {
-    metadata
-        .get(HOPS)
-        .and_then(|value| value.to_str().ok())
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(0)
-}
-
-pub(super) fn with_hops<T>(message: T, hops: u32) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert(HOPS, hops.into());
-    request
-}
-
 /// A message for another engine, which is not to pass it on in its turn.
 pub fn forward<T>(message: T) -> Request<T> {
-    with_hops(message, HOPS_MAX)
+    hops::request(message, HOPS_MAX)
 }
 
 /// A message for another engine, which may pass it on to the leader.
 pub fn pass_on_once<T>(message: T) -> Request<T> {
-    with_hops(message, HOPS_MAX - 1)
+    hops::request(message, HOPS_MAX - 1)
 }
 
 /// Whether another engine has passed this on.
 pub fn was_forwarded<T>(request: &Request<T>) -> bool {
-    hops(request.metadata()) > 0
+    hops::count(request.metadata()) > 0
 }
 
 /// Whether to look for another engine after this refusal.
@@ -124,7 +109,7 @@ where
     Q: Clone,
 {
     require_cluster(engine)?;
-    let hops = hops(request.metadata());
+    let hops = hops::count(request.metadata());
     let message = request.into_inner();
     let deadline = Instant::now() + TIMEOUT;
     let mut leader = engine.meta.watch_leader();
@@ -143,7 +128,7 @@ where
                 };
                 // A leader that has stopped answering is deposed long before the call times out.
                 tokio::select! {
-                    result = remote(client, with_hops(message.clone(), hops + 1)) => match result {
+                    result = remote(client, hops::request(message.clone(), hops + 1)) => match result {
                         Err(status) if look_elsewhere(&status) => {}
                         result => {
                             engine.meta.follow(&address);
@@ -238,7 +223,9 @@ fn leader_candidates(engine: &Engine) -> Vec<String> {
         .nodes
         .values()
         .filter(|node| node.id != own && view.is_meta_member(node.id));
-    let addresses = members.map(|node| node.control_address.clone()).chain(engine.hints());
+    let addresses = members
+        .map(|node| node.control_address.clone())
+        .chain(engine.hints.addresses());
     let mut addresses: Vec<String> = addresses.collect();
     let guide = engine.meta.guide();
     addresses.sort_by_key(|address| *address != guide);
@@ -253,7 +240,7 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
         ));
     }
     let view = engine.meta.view();
-    let is_large: bool = super::observe::is_large(&view);
+    let is_large: bool = quorum::is_large(&view);
     let probes: Vec<_> = view
         .nodes
         .values()
@@ -309,7 +296,7 @@ pub(crate) fn forget_engines_words(headers: &mut HeaderMap) {
 pub(crate) fn note_asker(engine: &Engine, metadata: &MetadataMap) {
     let asker = metadata.get(ASKER).and_then(|value| value.to_str().ok());
     if let Some(address) = asker.filter(|text| address::split(text).is_some()) {
-        engine.note_hint(address);
+        engine.hints.note(address);
     }
 }
 
@@ -318,7 +305,7 @@ pub async fn current_catalogue(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, S
     current_catalogue_after(engine, 0).await
 }
 
-pub(super) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<Catalogue>, Status> {
+pub(crate) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<Catalogue>, Status> {
     require_cluster(engine)?;
     if engine.meta.is_leader() {
         return Ok(engine.meta.barrier().await?);
@@ -349,7 +336,7 @@ pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc
 
 async fn watch(engine: &Engine, address: &str, hops: u32, waits: bool) -> Result<Arc<Catalogue>, Status> {
     let (theirs, leader): (Arc<Catalogue>, String) = catalogue_watch::ask(engine, address, hops, waits).await?;
-    check_lineage(engine, &theirs)?;
+    check_lineage(&engine.meta, &theirs)?;
     if theirs.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster() {
         engine.meta.note_watched(&theirs);
     }
@@ -368,7 +355,7 @@ pub(crate) async fn next_catalogue(engine: &Engine) -> Option<Arc<Catalogue>> {
 
 /// From an engine of an earlier release.
 async fn fetch_whole(engine: &Engine, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
-    let mut request = with_hops(api::GetCatalogueRequest {}, hops);
+    let mut request = hops::request(api::GetCatalogueRequest {}, hops);
     let view = engine.meta.view();
     if view.cluster.is_some() {
         request.metadata_mut().insert(KNOWN_REVISION, view.applied.get().into());
@@ -383,15 +370,15 @@ async fn fetch_whole(engine: &Engine, address: &str, hops: u32) -> Result<Arc<Ca
         return Ok(view);
     }
     let theirs: Catalogue = super::convert::catalogue_from(&reply)?;
-    check_lineage(engine, &theirs)?;
+    check_lineage(&engine.meta, &theirs)?;
     Ok(Arc::new(theirs))
 }
 
-fn check_lineage(engine: &Engine, theirs: &Catalogue) -> Result<(), Status> {
-    if theirs.generation() < engine.meta.view().generation() {
+fn check_lineage(meta: &Meta, theirs: &Catalogue) -> Result<(), Status> {
+    if theirs.generation() < meta.view().generation() {
         return Err(no_leader("that engine follows a meta group from before its salvage"));
     }
-    if super::remains::is_rival(engine, theirs) {
+    if super::remains::is_rival(meta, theirs) {
         return Err(no_leader("that engine follows another salvage of the cluster"));
     }
     Ok(())
@@ -402,7 +389,7 @@ pub(crate) async fn serve_catalogue(
     engine: &Arc<Engine>,
     request: &Request<api::GetCatalogueRequest>,
 ) -> Result<api::Catalogue, Status> {
-    let hops = hops(request.metadata());
+    let hops = hops::count(request.metadata());
     let catalogue = current_catalogue_after(engine, hops).await?;
     let known = request
         .metadata()

@@ -15,6 +15,7 @@ use tonic::{Response, Status};
 
 use super::convert::{self, ROLE_DAMAGED};
 use super::lost;
+use crate::disks::DiskSet;
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -63,7 +64,7 @@ impl Survey {
 
 /// The groups on each disk of this engine whose core tells of them. Of a disk that is not there nothing is known:
 /// its core is busy or stops, and its groups are not gone.
-pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> BTreeMap<DiskId, Vec<GroupStatus>> {
+pub async fn groups_by_disk(disks: &DiskSet, only: Option<&BTreeSet<GroupId>>) -> BTreeMap<DiskId, Vec<GroupStatus>> {
     let command: Command = only.map_or(Command::Inspect, |only| {
         Command::InspectOnly(only.iter().copied().collect())
     });
@@ -74,7 +75,7 @@ pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -
             None
         }
     };
-    ask_disks(engine, &command)
+    ask_disks(disks, &command)
         .await
         .into_iter()
         .filter_map(groups)
@@ -82,13 +83,13 @@ pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -
 }
 
 /// The replies of those serving disks that answer in time.
-pub(crate) async fn ask_disks(engine: &Engine, command: &Command) -> BTreeMap<DiskId, CommandReply> {
+pub(crate) async fn ask_disks(disks: &DiskSet, command: &Command) -> BTreeMap<DiskId, CommandReply> {
     let inspect = |(disk, thread)| {
         let command: Command = command.clone();
         (disk, spawn_boxed(async move { ask(&thread, command, TIMEOUT).await }))
     };
     let mut told: BTreeMap<DiskId, CommandReply> = BTreeMap::new();
-    for (disk, answer) in Vec::from_iter(engine.disks.serving().into_iter().map(inspect)) {
+    for (disk, answer) in Vec::from_iter(disks.serving().into_iter().map(inspect)) {
         match answer.await.unwrap_or(Err(AskError::Gone)) {
             Ok(reply) => _ = told.insert(disk, reply),
             Err(error) => tracing::warn!(%disk, %error, "the disk's core does not report its groups"),
@@ -100,7 +101,7 @@ pub(crate) async fn ask_disks(engine: &Engine, command: &Command) -> BTreeMap<Di
 /// The groups on this engine's disks, as those cores see them that tell. Replicas that a salvage has fenced are left out: whatever they
 /// lead is another history.
 pub async fn local_groups(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> Vec<(DiskId, GroupStatus)> {
-    let told = groups_by_disk(engine, only).await.into_iter();
+    let told = groups_by_disk(&engine.disks, only).await.into_iter();
     let view: Arc<Catalogue> = engine.meta.view();
     told.flat_map(|(disk, groups)| groups.into_iter().map(move |status| (disk, status)))
         .filter(|(_, status)| !is_fenced(&view, status))
@@ -117,8 +118,8 @@ pub(super) async fn local_counts(engine: &Engine) -> BTreeMap<DiskId, usize> {
         .chain([GroupId::META])
         .collect();
     let (counts, doubtful) = tokio::join!(
-        ask_disks(engine, &Command::CountGroups),
-        groups_by_disk(engine, Some(&salvaged))
+        ask_disks(&engine.disks, &Command::CountGroups),
+        groups_by_disk(&engine.disks, Some(&salvaged))
     );
     let count = |(disk, reply): (DiskId, CommandReply)| {
         let CommandReply::Count(all) = reply else { return None };
@@ -169,7 +170,7 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
     let only: Option<&BTreeSet<GroupId>> = (!named.is_empty()).then_some(&named);
     // What is in the catalogue only later may have been made after its disk told.
     let view = engine.meta.view();
-    let told = groups_by_disk(engine, only).await;
+    let told = groups_by_disk(&engine.disks, only).await;
     let of_disk = |(disk, groups): (&DiskId, &Vec<GroupStatus>)| -> Vec<api::LocalReplica> {
         let groups = groups
             .iter()
@@ -196,7 +197,7 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
     }
     if asked.with_snapshots {
         for replica in &mut replicas {
-            let spaces = snapshot_space(engine, replica).await;
+            let spaces = snapshot_space(&engine.disks, replica).await;
             if let Some(status) = &mut replica.status {
                 status.snapshot_space = spaces;
             }
@@ -207,16 +208,12 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
 }
 
 /// What each snapshot takes, where the replica leads.
-async fn snapshot_space(engine: &Engine, replica: &api::LocalReplica) -> Vec<api::SnapshotSpace> {
+async fn snapshot_space(disks: &DiskSet, replica: &api::LocalReplica) -> Vec<api::SnapshotSpace> {
     let has_any: bool = replica
         .status
         .as_ref()
         .is_some_and(|status| status.role == "leader" && (status.snapshots > 0 || status.snapshot_bytes > 0));
-    let thread = replica
-        .disk_id
-        .parse()
-        .ok()
-        .and_then(|disk| engine.disks.thread_of(disk));
+    let thread = replica.disk_id.parse().ok().and_then(|disk| disks.thread_of(disk));
     let Some(thread) = thread.filter(|_| has_any) else {
         return Vec::new();
     };

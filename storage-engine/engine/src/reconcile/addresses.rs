@@ -25,10 +25,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::registration::is_registered;
 use super::resolve::{self, Resolver};
-use super::sync::is_registered;
 use crate::access::links_to;
-use crate::peers::{observe, route};
+use crate::peers::quorum;
+use crate::peers::route;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -198,7 +199,7 @@ impl PeerBook {
                 let Some(address) = self.resolver.get(&peer.address) else {
                     continue;
                 };
-                let dialling: Dialling = if !observe::is_large(&now.catalogue) || partners.contains(disk) {
+                let dialling: Dialling = if !quorum::is_large(&now.catalogue) || partners.contains(disk) {
                     Dialling::Always
                 } else {
                     ON_DEMAND
@@ -276,13 +277,13 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     let mut view: watch::Receiver<Arc<Catalogue>> = engine.meta.watch_view();
     let mut book: PeerBook = PeerBook::default();
     let mut search: Option<JoinHandle<Vec<NodeInfo>>> = None;
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         if engine.cluster().is_some() {
             search = search.or_else(|| book.search(engine));
             book.publish(engine).await;
         }
         tokio::select! {
-            () = engine.disk_serves.notified() => {}
+            () = engine.signals.disk_announced() => {}
             _ = view.changed() => {}
             () = tokio::time::sleep(PERIOD) => {}
             Some(answers) = async { Some(search.as_mut()?.await) } => {
@@ -303,7 +304,8 @@ async fn ask_around(engine: Arc<Engine>) -> Vec<NodeInfo> {
     let mut addresses: Vec<String> = known.filter(|address| *address != own).collect();
     // One name may stand for all engines: each of its addresses is asked.
     let seeds: Vec<_> = engine
-        .hints()
+        .hints
+        .addresses()
         .into_iter()
         .map(|seed| spawn_boxed(async move { resolve::all(&seed).await }))
         .collect();

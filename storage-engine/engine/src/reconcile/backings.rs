@@ -95,11 +95,11 @@ async fn follow_size(engine: &Engine, disk: DiskId, slot: &DiskView) -> Result<(
     engine.disks.update(disk, |region| {
         (region.grown_to_bytes, region.filesystem_bytes) = (grown, filesystem.map(|space| space.size_bytes));
     });
-    let Some(size_bytes) = grown.filter(|_| grown == slot.grown_to_bytes && !engine.is_draining()) else {
+    let Some(size_bytes) = grown.filter(|_| grown == slot.grown_to_bytes && !engine.signals.is_draining()) else {
         return Ok(());
     };
     growth::grow(&engine.disks, disk, slot.config.path.clone(), size_bytes).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(())
 }
 
@@ -128,8 +128,8 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     if !is_it || mount == slot.absent_on {
         return Ok(());
     }
-    let _one_at_a_time = engine.adding.lock().await;
-    if engine.meta.view().is_out_for_good(disk) || engine.is_draining() {
+    let _one_at_a_time = engine.locks.adding().await;
+    if engine.meta.view().is_out_for_good(disk) || engine.signals.is_draining() {
         return Ok(());
     }
     let opened = tokio::task::block_in_place(|| engine.disks.add(&slot.config).and_then(|_| engine.start_disks()));
@@ -138,6 +138,6 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
         engine.disks.update_missing(disk, fail);
     })?;
     tracing::info!(%disk, path = %slot.config.path.display(), "a missing disk is back");
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(())
 }

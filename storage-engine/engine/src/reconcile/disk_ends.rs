@@ -13,6 +13,7 @@ use cairn_api::ids::DiskId;
 use cairn_catalogue::Catalogue;
 
 use super::watch::Task;
+use crate::disks::DiskSet;
 use crate::disks::{DiskView, memory};
 use crate::peers::convert;
 use crate::state::Engine;
@@ -31,7 +32,7 @@ impl Task for DiskEnds {
             if let Some(disk) = slot
                 .id()
                 .or(slot.expected)
-                .filter(|disk| is_done_with(engine, &view, slot, *disk))
+                .filter(|disk| is_done_with(&engine.disks, &view, slot, *disk))
                 && let Err(error) = release(engine, disk).await
             {
                 tracing::warn!(%disk, %error, "a disk that was removed cannot be forgotten yet");
@@ -41,7 +42,7 @@ impl Task for DiskEnds {
     }
 }
 
-fn is_done_with(engine: &Engine, view: &Catalogue, slot: &DiskView, disk: DiskId) -> bool {
+fn is_done_with(disks: &DiskSet, view: &Catalogue, slot: &DiskView, disk: DiskId) -> bool {
     if !view.is_out_for_good(disk) {
         return false;
     }
@@ -49,8 +50,7 @@ fn is_done_with(engine: &Engine, view: &Catalogue, slot: &DiskView, disk: DiskId
     if slot.label.is_none() {
         return regions.iter().all(|region| view.is_out_for_good(*region));
     }
-    let (own, others): (Vec<DiskView>, Vec<DiskView>) =
-        engine.disks.views().into_iter().partition(|slot| slot.is_of(disk));
+    let (own, others): (Vec<DiskView>, Vec<DiskView>) = disks.views().into_iter().partition(|slot| slot.is_of(disk));
     regions.iter().all(|region| view.is_taken_out(*region))
         && own
             .iter()
@@ -60,7 +60,7 @@ fn is_done_with(engine: &Engine, view: &Catalogue, slot: &DiskView, disk: DiskId
 }
 
 async fn release(engine: &Engine, disk: DiskId) -> std::io::Result<()> {
-    let _one_at_a_time = engine.adding.lock().await;
+    let _one_at_a_time = engine.locks.adding().await;
     let data_dir: PathBuf = engine.config.data_dir.clone();
     tokio::task::spawn_blocking(move || memory::forget(&data_dir, disk)).await??;
     let released: Vec<DiskView> = engine.disks.release(disk);
@@ -75,6 +75,6 @@ async fn release(engine: &Engine, disk: DiskId) -> std::io::Result<()> {
             .for_each(|thread| thread.join());
     });
     tracing::info!(%disk, "a disk that was removed is no longer this engine's");
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(())
 }

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::watch::Task;
 use super::{repairs, replicas};
+use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, on_leader};
 use crate::state::Engine;
@@ -41,7 +42,7 @@ impl Task for DonorDriver {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
-        let local: Vec<(DiskId, &VolumeRecord, GroupStatus)> = fence_all(engine, &view).await;
+        let local: Vec<(DiskId, &VolumeRecord, GroupStatus)> = fence_all(&engine.disks, &view).await;
         let kept: BTreeSet<ReplicaId> = local.iter().map(|(.., status)| status.replica).collect();
         self.offered.retain(|replica, _| kept.contains(replica));
         if local.is_empty() {
@@ -111,25 +112,25 @@ impl DonorDriver {
 }
 
 /// Fences the donors on this engine's disks, and returns them.
-async fn fence_all<'a>(engine: &Engine, view: &'a Catalogue) -> Vec<(DiskId, &'a VolumeRecord, GroupStatus)> {
-    let serving: Vec<DiskId> = engine.disks.serving().iter().map(|(disk, _)| *disk).collect();
+async fn fence_all<'a>(disks: &DiskSet, view: &'a Catalogue) -> Vec<(DiskId, &'a VolumeRecord, GroupStatus)> {
+    let serving: Vec<DiskId> = disks.serving().iter().map(|(disk, _)| *disk).collect();
     let former = serving.iter().flat_map(|disk| view.removed_from(*disk));
     let groups: BTreeSet<GroupId> = former.map(|(group, _)| group).collect();
     let mut found: Vec<(DiskId, &VolumeRecord, GroupStatus)> = Vec::new();
     if groups.is_empty() {
         return found;
     }
-    for (disk, statuses) in survey::groups_by_disk(engine, Some(&groups)).await {
+    for (disk, statuses) in survey::groups_by_disk(disks, Some(&groups)).await {
         let present: BTreeSet<(GroupId, ReplicaId)> =
             statuses.iter().map(|own| (own.spec.group, own.replica)).collect();
         let donating: BTreeSet<ReplicaId> = duties::of_former(view, disk, &present)
             .filter_map(|(duty, _, replica)| (duty == Duty::Donate).then_some(replica))
             .collect();
         for status in statuses.into_iter().filter(|own| donating.contains(&own.replica)) {
-            if engine.disks.is_unresponsive(disk) {
+            if disks.is_unresponsive(disk) {
                 break;
             }
-            if let Err(status) = repairs::ask_core(engine, (disk, status.spec.group), RepairStep::Fence).await {
+            if let Err(status) = repairs::ask_core(disks, (disk, status.spec.group), RepairStep::Fence).await {
                 tracing::debug!(%disk, %status, "a former replica is not fenced yet");
             }
             found.extend(

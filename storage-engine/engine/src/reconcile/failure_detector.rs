@@ -23,7 +23,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     let mut own: OwnReport = OwnReport::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         rounds.tick().await;
         let view = engine.meta.view();
         let mut asked: JoinSet<(NodeId, bool, bool)> = JoinSet::new();
@@ -78,7 +78,7 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
         return false;
     };
     let request = api::PingRequest {
-        salvages: remains::salvages(engine),
+        salvages: remains::salvages(&engine.meta),
         control_address: engine.addresses.control.clone(),
     };
     match client.ping(request).await {

@@ -30,6 +30,7 @@ use tonic::Status;
 
 use super::hold;
 use crate::clock::now_unix_s;
+use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
 use crate::peers::{convert, volume_state};
 use crate::state::Engine;
@@ -110,7 +111,9 @@ async fn attempt(
         };
     }
     let done = match take(engine, &wanted, &records, token).await {
-        Ok(made) => complete(engine, token, made).await.map_err(|error| error.to_string()),
+        Ok(made) => complete(&engine.meta, token, made)
+            .await
+            .map_err(|error| error.to_string()),
         Err(why) => Err(why),
     };
     if let Err(why) = done {
@@ -152,9 +155,9 @@ fn describe(catalogue: &Catalogue, wanted: &[VolumeRecord], records: &[SnapshotR
         .collect()
 }
 
-async fn complete(engine: &Arc<Engine>, token: u64, made: Vec<Made>) -> Result<Outcome, MetaError> {
+async fn complete(meta: &Meta, token: u64, made: Vec<Made>) -> Result<Outcome, MetaError> {
     let command = SnapshotCommand::CompleteTogether { token, made };
-    engine.meta.execute(&Command::Snapshot(command)).await
+    meta.execute(&Command::Snapshot(command)).await
 }
 
 /// Holds all writes, and makes all snapshots.
@@ -167,7 +170,7 @@ async fn take(
     if records.len() != wanted.len() {
         return Err("a volume was deleted meanwhile".to_owned());
     }
-    wait_for_earlier(engine, records).await?;
+    wait_for_earlier(&engine.meta, records).await?;
     let began = Instant::now();
     let leaders = hold_all(engine, wanted, token).await?;
     // From here until the first of them is asked all hold: this is the instant.
@@ -250,10 +253,10 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
 }
 
 /// Snapshots with lower numbers are made first: made later, they would find theirs spent.
-async fn wait_for_earlier(engine: &Arc<Engine>, records: &[SnapshotRecord]) -> Result<(), String> {
+async fn wait_for_earlier(meta: &Meta, records: &[SnapshotRecord]) -> Result<(), String> {
     let deadline = Instant::now() + EARLIER_TIMEOUT;
     loop {
-        let Some((name, volume)) = earlier(&engine.meta.view(), records) else {
+        let Some((name, volume)) = earlier(&meta.view(), records) else {
             return Ok(());
         };
         if Instant::now() >= deadline {

@@ -17,6 +17,7 @@ use tonic::Status;
 
 use crate::disks::{DiskError, DiskThread, ask};
 use crate::identity::{Identity, IdentityError};
+use crate::meta::group::Meta;
 use crate::peers::convert;
 use crate::state::{Engine, Phase};
 
@@ -136,7 +137,7 @@ fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Re
 /// Makes this engine a member of the cluster that the request describes.
 pub async fn init(engine: &Arc<Engine>, request: &api::InitClusterRequest) -> Result<(), Status> {
     let plan = plan(&in_order(request))?;
-    let _one_at_a_time = engine.initialising.lock().await;
+    let _one_at_a_time = engine.locks.initialising().await;
     if let Some(cluster) = engine.cluster().filter(|cluster| *cluster != plan.id) {
         return Err(Status::already_exists(format!(
             "engine '{}' belongs to cluster {cluster} already, not {}",
@@ -166,21 +167,22 @@ pub async fn init(engine: &Arc<Engine>, request: &api::InitClusterRequest) -> Re
     tokio::task::block_in_place(|| claim(engine, plan.id))?;
     wait_for_disks(engine).await?;
     ensure_meta_group(engine).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     tracing::info!(cluster = %plan.id, name = plan.name, "member of the cluster");
     Ok(())
 }
 
 pub(super) fn claim(engine: &Engine, cluster: ClusterId) -> Result<(), Status> {
     let refuse = |error: DiskError| Status::failed_precondition(error.to_string());
-    let identity = engine.identity();
+    let identity = engine.identity.get();
     engine.disks.claim(cluster, identity.node).map_err(refuse)?;
     let identity = Identity {
         cluster: Some(cluster),
         ..identity
     };
     engine
-        .set_identity(identity)
+        .identity
+        .set(identity)
         .map_err(|error| Status::internal(error.to_string()))?;
     engine.start_disks().map_err(refuse)
 }
@@ -270,12 +272,12 @@ pub(super) async fn wait_for_disks(engine: &Arc<Engine>) -> Result<(), Status> {
 ///
 /// It is made once: made again on a disk that lost it, it would vote with an empty log and undo what was committed.
 pub async fn ensure_meta_group(engine: &Arc<Engine>) -> Result<(), Status> {
-    let _one_at_a_time = engine.attaching.lock().await;
+    let _one_at_a_time = engine.locks.attaching().await;
     if engine.meta.is_member() {
         note_made(engine).map_err(|error| Status::internal(error.to_string()))?;
     }
     let view = engine.meta.view();
-    let identity = engine.identity();
+    let identity = engine.identity.get();
     let Some(cluster) = &view.cluster else { return Ok(()) };
     if identity.meta_made || engine.meta.is_member() || view.applied != LogIndex(0) {
         return Ok(());
@@ -307,7 +309,7 @@ pub async fn attach_meta_group(
     disk: DiskId,
     thread: &Arc<dyn DiskThread>,
 ) -> Result<(), crate::disks::AskError> {
-    let _one_at_a_time = engine.attaching.lock().await;
+    let _one_at_a_time = engine.locks.attaching().await;
     if engine.meta.is_on(disk) {
         return Ok(());
     }
@@ -316,11 +318,11 @@ pub async fn attach_meta_group(
 
 /// Notes that the replica was made, so that it never is again. The data directory may have no room for that; it is tried until it has.
 fn note_made(engine: &Engine) -> Result<(), IdentityError> {
-    let identity = engine.identity();
+    let identity = engine.identity.get();
     if identity.meta_made {
         return Ok(());
     }
-    engine.set_identity(Identity {
+    engine.identity.set(Identity {
         meta_made: true,
         ..identity
     })
@@ -353,9 +355,9 @@ async fn attach(
 }
 
 /// On the leader of a meta group that holds nothing yet: commits the plan.
-pub async fn found(engine: &Arc<Engine>) {
-    let view = engine.meta.view();
-    if view.applied != LogIndex(0) || !engine.meta.is_leader() {
+pub async fn found(meta: &Meta) {
+    let view = meta.view();
+    if view.applied != LogIndex(0) || !meta.is_leader() {
         return;
     }
     let Some(cluster) = &view.cluster else {
@@ -370,7 +372,7 @@ pub async fn found(engine: &Arc<Engine>) {
         nodes: view.nodes.values().cloned().collect(),
         members: cluster.members.clone(),
     };
-    match engine.meta.commit(&command).await {
+    match meta.commit(&command).await {
         Ok(_) => tracing::info!(cluster = %cluster.id, name = cluster.name, "the cluster is initialized"),
         Err(error) => tracing::warn!(%error, "the cluster is not initialized yet"),
     }

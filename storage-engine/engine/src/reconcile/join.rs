@@ -36,7 +36,7 @@ const HOPS: u32 = 1;
 /// Makes this engine a member of the cluster that the request names.
 pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Result<(), Status> {
     let id: ClusterId = convert::parse_id("cluster_id", &request.cluster_id)?;
-    let _one_at_a_time = engine.initialising.lock().await;
+    let _one_at_a_time = engine.locks.initialising().await;
     match engine.cluster() {
         Some(cluster) if cluster != id => {
             return Err(Status::already_exists(format!(
@@ -69,7 +69,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         }
     }
     init::wait_for_disks(engine).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(())
 }
 
@@ -151,10 +151,11 @@ fn take_identity(engine: &Engine, node: NodeId) -> Result<(), Status> {
         node,
         // Whether it had a replica of the meta group or not, it must never make an empty one.
         meta_made: true,
-        ..engine.identity()
+        ..engine.identity.get()
     };
     engine
-        .set_identity(identity)
+        .identity
+        .set(identity)
         .map_err(|error| Status::internal(error.to_string()))
 }
 
@@ -187,7 +188,7 @@ pub(super) async fn confirm(engine: &Arc<Engine>) -> bool {
 /// The node of the cluster whose disks are among this machine's devices and in these directories, if there is exactly one.
 async fn former_node(engine: &Engine, cluster: ClusterId, directories: &[String]) -> Option<NodeId> {
     let own = Own {
-        identity: engine.identity(),
+        identity: engine.identity.get(),
         disks: Vec::new(),
     };
     let mut devices: Vec<Device> = engine.scout.look(engine.disks.backend(), &own).await.ok()?;

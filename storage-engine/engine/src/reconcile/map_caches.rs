@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
 
+use crate::disks::DiskSet;
 use crate::disks::DiskStats;
 use crate::ram::Allowance;
 use crate::state::Engine;
@@ -17,23 +18,23 @@ const PAUSE: Duration = Duration::from_secs(5);
 pub(super) async fn run(engine: &Engine) {
     let mut logged: Option<Allowance> = None;
     let mut warnings: Warnings = Warnings::default();
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         if let Some(allowance) = engine.allowance() {
             if logged.replace(allowance) != Some(allowance) {
                 let (limit, budget): (ByteSize, ByteSize) =
                     (ByteSize(allowance.limit_bytes), ByteSize(allowance.budget_bytes));
                 tracing::info!(%limit, %budget, "the engine's memory");
             }
-            resize(engine, allowance);
+            resize(&engine.disks, allowance);
             warnings.check(engine, allowance);
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-fn resize(engine: &Engine, allowance: Allowance) {
-    let shares: BTreeMap<DiskId, u64> = engine.disks.map_shares(allowance);
-    for (disk, thread) in engine.disks.serving() {
+fn resize(disks: &DiskSet, allowance: Allowance) {
+    let shares: BTreeMap<DiskId, u64> = disks.map_shares(allowance);
+    for (disk, thread) in disks.serving() {
         // Commands would pile up before a thread that is blocked.
         if let Some(&bytes) = shares.get(&disk)
             && bytes != thread.stats().map_bytes_max

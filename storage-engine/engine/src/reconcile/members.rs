@@ -129,6 +129,6 @@ async fn settle(
         return Ok(());
     }
     report::step(engine, group, replica, end, members.revision).await?;
-    engine.wake.notify_one();
+    engine.signals.wake();
     Ok(())
 }

@@ -39,7 +39,7 @@ fn interval_s(configured_s: u64, catalogue: &Catalogue) -> Option<u64> {
 
 pub(super) async fn run(engine: &Arc<Engine>) {
     let (configured_s, started_s): (u64, u64) = (engine.config.usage_interval_s, now_unix_s());
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         tokio::time::sleep(Duration::from_secs(if configured_s > 0 { 1 } else { 60 })).await;
         let (view, now_s): (Arc<Catalogue>, u64) = (engine.meta.view(), now_unix_s());
         let Some(interval_s) = interval_s(configured_s, &view) else {

@@ -30,6 +30,7 @@ mod own_report;
 mod planner;
 pub(crate) mod points;
 mod refound;
+mod registration;
 pub(crate) mod repairs;
 mod replicas;
 mod resolve;

@@ -28,6 +28,7 @@ use cairn_api::control::{self as api, OpenStage, OpenVerdict};
 use cairn_api::ids::DiskId;
 use cairn_core::event::Command as CoreCommand;
 
+use crate::disks::DiskSet;
 use crate::disks::{DiskState, DiskThread, ask};
 use crate::peers::{remains, route};
 use crate::state::Engine;
@@ -78,7 +79,7 @@ pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Res
             .map(|known| known.address)
             .unwrap_or_default(),
         incarnation: openings.last_written(disk),
-        salvages: remains::salvages(engine),
+        salvages: remains::salvages(&engine.meta),
     })
 }
 
@@ -117,7 +118,7 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
         if verdict == OpenVerdict::Granted {
             break;
         }
-        if engine.is_draining() {
+        if engine.signals.is_draining() {
             return Err("the engine is stopping".to_owned());
         }
         let random = uuid::Uuid::new_v4().as_u64_pair().0;
@@ -126,7 +127,9 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
     }
     let openings = &engine.openings;
     openings.note(disk, openings.known(disk).as_ref(), own(OpenStage::Claim));
-    let thread = thread_of(engine, disk).await.ok_or("the disk's thread has ended")?;
+    let thread = thread_of(&engine.disks, disk)
+        .await
+        .ok_or("the disk's thread has ended")?;
     match ask(&thread, CoreCommand::Open, COMMAND_TIMEOUT).await {
         Ok(_) => Ok(()),
         Err(error) => Err(format!("the disk was not opened: {error}")),
@@ -134,9 +137,9 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
 }
 
 /// The disk's thread. It may have asked before the engine has noted that it runs.
-async fn thread_of(engine: &Engine, disk: DiskId) -> Option<Arc<dyn DiskThread>> {
+async fn thread_of(disks: &DiskSet, disk: DiskId) -> Option<Arc<dyn DiskThread>> {
     loop {
-        let views = engine.disks.views();
+        let views = disks.views();
         let view = views.iter().find(|view| view.id() == Some(disk))?;
         if view.thread.is_some() || view.state != DiskState::Recovering {
             return view.thread.clone();
@@ -170,7 +173,7 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
     // The catalogue may name another address for this very node: then somebody else may answer there under its name.
     let view = engine.meta.view();
     let known = view.nodes.values().map(|node| node.control_address.clone());
-    let mut addresses: Vec<String> = known.chain(engine.hints()).collect();
+    let mut addresses: Vec<String> = known.chain(engine.hints.addresses()).collect();
     addresses.retain(|address| *address != engine.addresses.control);
     addresses.sort();
     addresses.dedup();

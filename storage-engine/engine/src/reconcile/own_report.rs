@@ -29,7 +29,12 @@ impl OwnReport {
             active_volume_ids: stalled.into_keys().map(GroupId::get).collect(),
             ..Default::default()
         };
-        let asked = async { tokio::join!(node::info(engine), survey::ask_disks(engine, &Command::TakeActive)) };
+        let asked = async {
+            tokio::join!(
+                node::info(engine),
+                survey::ask_disks(&engine.disks, &Command::TakeActive)
+            )
+        };
         // Commands would pile up before a thread that is blocked.
         if engine
             .disks

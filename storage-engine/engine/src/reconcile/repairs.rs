@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::watch::Task;
+use crate::disks::DiskSet;
 use crate::disks::ask;
 use crate::peers::convert;
 use crate::peers::survey::{self, Survey};
@@ -27,11 +28,11 @@ const PAUSE: Duration = Duration::from_secs(15);
 
 /// Gives one of this engine's replicas a step of a repair.
 pub(crate) async fn ask_core(
-    engine: &Engine,
+    disks: &DiskSet,
     (disk, group): Recipient,
     step: RepairStep,
 ) -> Result<CommandReply, Status> {
-    let thread = engine.disks.thread_of(disk);
+    let thread = disks.thread_of(disk);
     let thread = thread.ok_or_else(|| Status::unavailable(format!("disk {disk} does not serve")))?;
     ask(&thread, Command::Repair(group, step), TIMEOUT)
         .await
@@ -51,9 +52,9 @@ pub(crate) async fn take_offer(
     let recipient: Recipient = (*disk, group);
     let mut donors: MutexGuard<'_, Donors> = engine.donors.lock().await;
     donors.offer(recipient, donor, Instant::now());
-    ask_core(engine, recipient, RepairStep::SetDonors(donors.of(recipient))).await?;
+    ask_core(&engine.disks, recipient, RepairStep::SetDonors(donors.of(recipient))).await?;
     let verified: bool =
-        offer.verify && ask_core(engine, recipient, RepairStep::Verify).await? == CommandReply::Verified(true);
+        offer.verify && ask_core(&engine.disks, recipient, RepairStep::Verify).await? == CommandReply::Verified(true);
     drop(donors);
     Ok(api::OfferDonorReply { verified })
 }
@@ -77,7 +78,7 @@ impl Task for RepairDriver {
         let mut donors: MutexGuard<'_, Donors> = engine.donors.lock().await;
         due.extend(donors.expire(Instant::now()));
         for recipient in due {
-            if let Err(status) = ask_core(engine, recipient, RepairStep::SetDonors(donors.of(recipient))).await {
+            if let Err(status) = ask_core(&engine.disks, recipient, RepairStep::SetDonors(donors.of(recipient))).await {
                 tracing::debug!(group = %recipient.1, %status, "a replica was not told of its donors");
             }
         }

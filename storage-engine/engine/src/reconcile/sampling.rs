@@ -20,7 +20,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     let path: PathBuf = engine.config.data_dir.join(FILE_NAME);
     let kept: Vec<u8> = tokio::fs::read(&path).await.unwrap_or_default();
     *engine.metrics.space() = SpaceHistory::parse(&String::from_utf8_lossy(&kept));
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         let view = engine.meta.view();
         engine
             .metrics

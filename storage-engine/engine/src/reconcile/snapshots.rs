@@ -16,6 +16,7 @@ use cairn_core::event::{Command, CommandReply, HistoryStep, Role};
 use tonic::Request;
 
 use super::watch::Task;
+use crate::disks::DiskSet;
 use crate::disks::ask;
 use crate::peers::report::report_snapshot;
 use crate::peers::survey;
@@ -104,8 +105,8 @@ async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: G
     Ok(())
 }
 
-async fn ask_core(engine: &Arc<Engine>, disk: DiskId, command: Command) -> Result<CommandReply, String> {
-    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+async fn ask_core(disks: &DiskSet, disk: DiskId, command: Command) -> Result<CommandReply, String> {
+    let thread = disks.thread_of(disk).ok_or("its disk does not serve")?;
     ask(&thread, command, ENTRY_TIMEOUT)
         .await
         .map_err(|error| error.to_string())
@@ -118,14 +119,14 @@ async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> 
         SnapshotKind::Kept(point) => Command::History(group, HistoryStep::Keep { snapshot, point }),
         SnapshotKind::BeforeRevert(target) => Command::History(group, HistoryStep::Revert { snapshot, target }),
     };
-    let reply: CommandReply = ask_core(engine, leader.disk, command).await?;
+    let reply: CommandReply = ask_core(&engine.disks, leader.disk, command).await?;
     if matches!(reply, CommandReply::Done) && record.kind != SnapshotKind::Plain {
         return delete(engine, leader, record).await;
     }
     let CommandReply::Committed(index) = reply else {
         return Err(format!("the core answered a snapshot with {reply:?}"));
     };
-    let size_bytes = match ask_core(engine, leader.disk, Command::Snapshots(group)).await? {
+    let size_bytes = match ask_core(&engine.disks, leader.disk, Command::Snapshots(group)).await? {
         CommandReply::Snapshots(found) => found.iter().find(|one| one.id == snapshot).map(|one| one.size_blocks),
         _ => None,
     };
@@ -145,7 +146,7 @@ async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> 
 
 async fn delete(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), String> {
     let (group, snapshot) = (record.group, record.id);
-    ask_core(engine, leader.disk, Command::DeleteSnapshot { group, snapshot }).await?;
+    ask_core(&engine.disks, leader.disk, Command::DeleteSnapshot { group, snapshot }).await?;
     let deleted = api::ReportSnapshotRequest {
         volume_id: group.get(),
         snapshot_id: snapshot.get(),

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         tokio::time::sleep(PAUSE).await;
         let (view, stalled): (Arc<Catalogue>, BTreeMap<GroupId, Duration>) =
             (engine.meta.view(), engine.metrics.stalled());

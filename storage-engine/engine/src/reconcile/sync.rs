@@ -9,13 +9,15 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_catalogue::VolumeKey;
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, salvage};
+use cairn_catalogue::{Catalogue, NodeRecord, salvage};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
+use super::registration::is_registered;
 use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
+use crate::meta::group::Meta;
 use crate::meta::group::MetaLeader;
 use crate::peers::{convert, feature_gates, report, route, survey};
 use crate::state::Engine;
@@ -91,12 +93,12 @@ async fn bring_in_line(engine: &Arc<Engine>) {
     let mut view = engine.meta.watch_view();
     let mut leader = engine.meta.watch_leader();
     let mut task = Task::default();
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         if engine.cluster().is_some() {
             task.pass(engine).await;
         }
         tokio::select! {
-            () = engine.wake.notified() => task.watched = None,
+            () = engine.signals.woken() => task.watched = None,
             _ = view.changed() => {}
             _ = leader.changed() => {}
             news = news(engine, task.watched.is_some()) => {
@@ -126,9 +128,9 @@ async fn news(engine: &Engine, is_following: bool) -> Option<Arc<Catalogue>> {
 }
 
 /// Waits until a replica of the meta group here knows its leader.
-async fn led_as_member(engine: &Engine) {
-    let mut leader: Receiver<MetaLeader> = engine.meta.watch_leader();
-    while !(engine.meta.counts() && engine.meta.has_leader()) && leader.changed().await.is_ok() {}
+async fn led_as_member(meta: &Meta) {
+    let mut leader: Receiver<MetaLeader> = meta.watch_leader();
+    while !(meta.counts() && meta.has_leader()) && leader.changed().await.is_ok() {}
 }
 
 impl Task {
@@ -154,7 +156,7 @@ impl Task {
         if let Err(status) = &made {
             self.problem(status.message());
         }
-        init::found(engine).await;
+        init::found(&engine.meta).await;
         // Who knows the others' catalogue makes no replica of the meta group any more: his disks may have lost one. So a new member whose disk
         // does not serve yet must not ask for it.
         self.watched.take_if(|at| made.is_err() || at.elapsed() >= PERIOD);
@@ -162,7 +164,7 @@ impl Task {
             // A member whose disk is late asks like an outsider, and each offline engine costs it a timeout.
             tokio::select! {
                 fetched = route::current_catalogue(engine) => self.take_catalogue(engine, fetched).await,
-                () = led_as_member(engine) => {}
+                () = led_as_member(&engine.meta) => {}
             }
         }
         engine.meta.publish_leader();
@@ -246,7 +248,9 @@ impl Task {
             return;
         }
         let others = view.nodes.values().filter(|node| node.id != engine.node());
-        let addresses = others.map(|node| node.control_address.clone()).chain(engine.hints());
+        let addresses = others
+            .map(|node| node.control_address.clone())
+            .chain(engine.hints.addresses());
         for address in addresses.take_while(|_| !engine.meta.has_leader()) {
             let fetched = tokio::time::timeout(FETCH_TIMEOUT, route::fetch(engine, &address, 1)).await;
             let Ok(Ok(catalogue)) = fetched else { continue };
@@ -307,7 +311,7 @@ impl Task {
         }
         let only: Option<BTreeSet<GroupId>> = self.scope(&view);
         self.note_removed(&view, &disks);
-        let told = survey::groups_by_disk(engine, only.as_ref()).await;
+        let told = survey::groups_by_disk(&engine.disks, only.as_ref()).await;
         self.close_deleted(engine, &view, only.is_none());
         for disk in disks {
             let Some(groups) = told.get(&disk).filter(|_| !engine.disks.is_unresponsive(disk)) else {
@@ -365,7 +369,7 @@ impl Task {
                 _ => continue,
             };
             if !keeps_snapshots {
-                engine.forget_gateway(group);
+                engine.gateways.forget(group);
             }
             for (_, thread) in engine.disks.serving() {
                 thread.close_streams_of(group, keeps_snapshots);
@@ -388,18 +392,14 @@ fn greet_everyone(engine: &Arc<Engine>) {
     }
 }
 
-/// Whether the catalogue has this node as it is.
-pub(super) fn is_registered(engine: &Engine) -> bool {
-    let (view, own) = (engine.meta.view(), engine.own_record());
-    view.nodes.get(&own.id).is_some_and(|known| covers(&view, known, &own))
-}
-
 /// A member of the meta group that hears from no leader may be one that others do not find, because it has moved. They hear of
 /// its new address from whichever engine it reaches.
 async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeRequest) -> Result<(), Status> {
     let view = engine.meta.view();
     let others = view.nodes.values().filter(|node| node.id != engine.node());
-    let addresses = others.map(|node| node.control_address.clone()).chain(engine.hints());
+    let addresses = others
+        .map(|node| node.control_address.clone())
+        .chain(engine.hints.addresses());
     let mut last = Status::unavailable("the meta group has no leader");
     for address in addresses.take_while(|_| !engine.meta.has_leader()) {
         let Ok(mut client) = engine.channels.client(&address) else {
@@ -418,20 +418,4 @@ async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeReq
 /// Whether engines of earlier versions would refuse the record, or take it for something else.
 fn needs_new_rules(own: &NodeRecord) -> bool {
     own.name.contains('.') || own.name.len() > 63 || own.disks.iter().any(|disk| !disk.takes_replicas())
-}
-
-/// Whether the catalogue's record says all that the node itself says, and nothing of a disk that was replaced and is gone.
-fn covers(view: &Catalogue, known: &NodeRecord, own: &NodeRecord) -> bool {
-    // Its pool aside, of which the copy here may be wrong although the leader's is right.
-    let place = |disk: &DiskRecord| (disk.id, disk.path.clone(), disk.size_bytes);
-    let is_known = |disk: &DiskRecord| known.disks.iter().any(|other| place(other) == place(disk));
-    let is_own = |disk: &DiskRecord| own.disks.iter().any(|other| other.id == disk.id);
-    (
-        &known.name,
-        &known.control_address,
-        &known.data_address,
-        &known.nbd_address,
-    ) == (&own.name, &own.control_address, &own.data_address, &own.nbd_address)
-        && own.disks.iter().all(is_known)
-        && known.disks.iter().all(|disk| is_own(disk) || !view.is_removed(disk.id))
 }

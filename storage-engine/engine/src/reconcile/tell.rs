@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex};
@@ -17,6 +16,7 @@ use cairn_catalogue::VolumeRecord;
 use cairn_core::event::Command as CoreCommand;
 
 use super::watch::Task;
+use crate::disks::DiskSet;
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
 
@@ -62,7 +62,7 @@ impl Task for Teller {
                 continue;
             };
             let Some(news) = self.news(volume) else { continue };
-            match tell(engine, volume, &news).await {
+            match tell(&engine.disks, volume, &news).await {
                 Ok(()) => {
                     self.told.insert(volume.group, news);
                 }
@@ -73,7 +73,7 @@ impl Task for Teller {
                 }
             }
         }
-        engine.heard.store(view.applied.get(), Ordering::Relaxed);
+        engine.signals.set_told_revision(view.applied.get());
         false
     }
 }
@@ -89,14 +89,14 @@ impl Teller {
     }
 }
 
-async fn tell(engine: &Arc<Engine>, volume: &VolumeRecord, news: &VolumeUpdate) -> Result<(), AskError> {
+async fn tell(disks: &DiskSet, volume: &VolumeRecord, news: &VolumeUpdate) -> Result<(), AskError> {
     let members = (news.revision > LogIndex(0)).then(|| CoreCommand::UpdateMembers {
         group: volume.group,
         revision: news.revision,
         voters: volume.members(),
     });
     // A core that has no gateway of the volume ignores it. One whose thread is blocked finds it in its mailbox, before any request.
-    for (_, thread) in engine.disks.serving() {
+    for (_, thread) in disks.serving() {
         for command in std::iter::once(news.update.clone()).chain(members.clone()) {
             match ask(&thread, command, TIMEOUT).await {
                 Err(AskError::TimedOut) if thread.is_unresponsive() => {}

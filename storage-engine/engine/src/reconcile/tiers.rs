@@ -29,7 +29,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     let is_tiered = |VolumeRecord { policy, .. }: &VolumeRecord| {
         !policy.terms.cold_pool.is_empty() || policy.tier.warm_pool.is_some() || policy.tier.attempts > 0
     };
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         tokio::time::sleep(Duration::from_secs(
             pause_s.max(engine.meta.view().nodes.len() as u64 / NODES_PER_S),
         ))

@@ -20,7 +20,7 @@ pub(super) trait Task: Default + Send {
 pub(super) async fn run<T: Task>(engine: Arc<Engine>) {
     let mut view = engine.meta.watch_view();
     let mut task = T::default();
-    while !engine.is_draining() {
+    while !engine.signals.is_draining() {
         let is_busy = engine.cluster().is_some() && task.pass(&engine).await;
         let pause = if is_busy { T::BUSY_PAUSE } else { T::IDLE_PAUSE };
         tokio::select! {

@@ -67,7 +67,7 @@ impl Tunnel {
         let (reading, writing) = stream.split();
         let mut reading = tokio::io::BufReader::with_capacity(BUFFER_BYTES, reading);
         let watch = async {
-            while iscsi::probe(&engine, &self.control_address, self.group)
+            while iscsi::probe(&engine.channels, &self.control_address, self.group)
                 .await
                 .is_some_and(|portal| portal.generation > 0)
             {

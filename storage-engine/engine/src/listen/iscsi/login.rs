@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_api::block::Want;
 use cairn_api::iscsi::Export;
-use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_catalogue::Catalogue;
 use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX};
 use cairn_iscsi::wire::{Digests, Pdu, Reader};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
@@ -16,7 +16,8 @@ use tokio::time::timeout;
 
 use super::Failure;
 use super::forward::Tunnel;
-use super::serve::{self, Local, Place};
+use super::serve::{self, Local, Place, exported};
+use crate::config::Config;
 use crate::config::Listener;
 use crate::peers::route;
 use crate::state::Engine;
@@ -74,7 +75,7 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
             }
             Next::Lookup => {
                 exports = permitted(engine, login.established(), is_trusted).await?;
-                login.grant(access(engine, login.established(), &exports)?)
+                login.grant(access(&engine.config, login.established(), &exports)?)
             }
             Next::Refuse(refusal, reason) => return Err(Failure(refusal, reason.to_owned())),
             Next::Admit => break,
@@ -93,17 +94,6 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
             Tunnel::open(engine, serving.control_address, group, login).await?,
         ))),
     }
-}
-
-/// The exported volumes. A target's name selects one, and the empty name all.
-pub(super) fn exported<'a>(
-    catalogue: &'a Catalogue,
-    target: &'a str,
-) -> impl Iterator<Item = (&'a VolumeRecord, &'a Export)> {
-    let all = catalogue
-        .visible_volumes()
-        .filter_map(|volume| Some((volume, volume.sharing.iscsi.as_deref()?)));
-    all.filter(move |(volume, export)| !volume.deleting && (target.is_empty() || export.target == target))
 }
 
 /// The export that a login names, or all that a discovery session may see.
@@ -134,9 +124,9 @@ async fn permitted(engine: &Arc<Engine>, login: &Established, is_trusted: bool) 
     }
 }
 
-fn access(engine: &Engine, login: &Established, exports: &[Export]) -> Result<Access, Failure> {
+fn access(config: &Config, login: &Established, exports: &[Export]) -> Result<Access, Failure> {
     let named: Option<&Export> = exports.first().filter(|_| !login.target.is_empty());
-    let port: Option<u8> = named.map_or(Some(1), |export| export.port_of(&engine.config.name));
+    let port: Option<u8> = named.map_or(Some(1), |export| export.port_of(&config.name));
     Ok(Access {
         port: port.ok_or_else(|| {
             Failure(

@@ -9,7 +9,7 @@ use cairn_api::control as api;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::Export;
 use cairn_api::limits::VolumeLimits;
-use cairn_catalogue::{Catalogue, Sharer};
+use cairn_catalogue::{Catalogue, Sharer, VolumeRecord};
 use cairn_core::event::Command;
 use cairn_iscsi::limits::{SESSIONS_MAX, TICK};
 use cairn_iscsi::{Established, Refusal, Session, Unit};
@@ -17,8 +17,8 @@ use cairn_reactor::Opening;
 use tonic::{Code, Request, Status};
 
 use super::Failure;
-use super::login::exported;
 use crate::control::sharing;
+use crate::control::takeover;
 use crate::disks::DiskThread;
 use crate::listen::exports::{Lookups, adopt};
 use crate::peers::route;
@@ -133,7 +133,7 @@ async fn claim(engine: &Arc<Engine>, group: GroupId, own: &Sharer) -> Result<u64
             generation: own.generation,
             iscsi: true,
         };
-        match sharing::take_over(engine, Request::new(request))
+        match takeover::take_over(engine, Request::new(request))
             .await
             .map(tonic::Response::into_inner)
         {
@@ -160,7 +160,7 @@ pub(super) async fn supervise(engine: Arc<Engine>) {
             } else {
                 STALL_MAX
             };
-            if stalled >= patience || engine.is_draining() || service.thread.blocked_for() >= STALL_MAX {
+            if stalled >= patience || engine.signals.is_draining() || service.thread.blocked_for() >= STALL_MAX {
                 unit.retire();
             }
             // This engine's copy of the catalogue may be older than the term.
@@ -176,4 +176,15 @@ pub(super) async fn supervise(engine: Arc<Engine>) {
             }
         }
     }
+}
+
+/// The exported volumes. A target's name selects one, and the empty name all.
+pub(super) fn exported<'a>(
+    catalogue: &'a Catalogue,
+    target: &'a str,
+) -> impl Iterator<Item = (&'a VolumeRecord, &'a Export)> {
+    let all = catalogue
+        .visible_volumes()
+        .filter_map(|volume| Some((volume, volume.sharing.iscsi.as_deref()?)));
+    all.filter(move |(volume, export)| !volume.deleting && (target.is_empty() || export.target == target))
 }

@@ -7,14 +7,15 @@ use std::sync::atomic::Ordering;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::Catalogue;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::each::has_series;
+use super::values::{Encoded, counter, gauge};
 use crate::disks::{DiskState, DiskStats};
 use crate::keys::TokenEnd;
+use crate::metrics::Metrics;
 use crate::metrics::VolumeSpace;
 use crate::state::Engine;
 
@@ -36,22 +37,12 @@ impl fmt::Debug for EngineCollector {
     }
 }
 
-pub(super) type Encoded = Result<(), fmt::Error>;
-
-pub(super) fn counter(metric: MetricEncoder<'_>, value: u64) -> Encoded {
-    ConstCounter::new(value).encode(metric)
-}
-
-pub(super) fn gauge(metric: MetricEncoder<'_>, value: u64) -> Encoded {
-    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)
-}
-
 impl Collector for EngineCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Encoded {
         let Some(engine) = self.engine.upgrade() else {
             return Ok(());
         };
-        stages(&engine, &mut encoder)?;
+        stages(&engine.metrics, &mut encoder)?;
         disks(&engine, &mut encoder)?;
         damage(&engine, &mut encoder)?;
         super::each::encode(&engine, &mut encoder)?;
@@ -63,10 +54,10 @@ impl Collector for EngineCollector {
     }
 }
 
-fn stages(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+fn stages(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let help = "Latency of each stage of a request";
     let mut family = encoder.encode_descriptor("cairn_stage_seconds", help, None, MetricType::Histogram)?;
-    for (stage, operation, histogram) in engine.metrics.histograms() {
+    for (stage, operation, histogram) in metrics.histograms() {
         let (sum, count, buckets) = histogram.snapshot();
         let labels = [("stage", stage), ("op", operation)];
         family

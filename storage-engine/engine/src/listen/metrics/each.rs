@@ -8,8 +8,9 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use std::collections::BTreeSet;
 
-use super::collect::{Encoded, counter, gauge};
+use super::values::{Encoded, counter, gauge};
 use crate::control::tenants;
+use crate::meta::group::Meta;
 use crate::metrics::{Tally, Traffic};
 use crate::state::Engine;
 
@@ -18,7 +19,7 @@ pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> En
     let mut family = encoder.encode_descriptor("cairn_build_info", help, None, MetricType::Gauge)?;
     gauge(family.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?, 1)?;
     owners(engine, encoder)?;
-    quotas(engine, encoder)?;
+    quotas(&engine.meta, encoder)?;
     traffic(engine, encoder)?;
     waits(engine, encoder)?;
     disks(engine, encoder)
@@ -182,9 +183,9 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     Ok(())
 }
 
-fn quotas(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-    let view = engine.meta.view();
-    let is_told: bool = engine.meta.is_leader() && !view.accounts.quotas.is_empty();
+fn quotas(meta: &Meta, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let view = meta.view();
+    let is_told: bool = meta.is_leader() && !view.accounts.quotas.is_empty();
     let tenants: Vec<Tenant> = if is_told {
         tenants::describe(&view, None, None)
     } else {

@@ -4,7 +4,7 @@ use cairn_api::control::DiskHealth;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::collect::{Encoded, gauge};
+use super::values::{Encoded, gauge};
 use crate::disks::DiskView;
 use crate::state::Engine;
 

@@ -3,6 +3,7 @@
 mod collect;
 mod each;
 mod health;
+mod values;
 
 use std::sync::Arc;
 

@@ -1,0 +1,37 @@
+//! Engines to ask for the catalogue if it is lost here.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Engines remembered for having asked this one: one that knows the leader is enough.
+const ASKERS_MAX: usize = 8;
+
+pub(crate) struct Hints {
+    seeds: Vec<String>,
+    /// Control addresses of engines that have asked this one, the latest last.
+    askers: Mutex<Vec<String>>,
+}
+
+impl Hints {
+    pub(super) fn new(seeds: Vec<String>) -> Self {
+        Self {
+            seeds,
+            askers: Mutex::default(),
+        }
+    }
+
+    /// Notes an engine that has asked this one.
+    pub(crate) fn note(&self, address: &str) {
+        let mut askers: MutexGuard<'_, Vec<String>> = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
+        askers.retain(|known| known != address);
+        if askers.len() >= ASKERS_MAX {
+            askers.remove(0);
+        }
+        askers.push(address.to_owned());
+    }
+
+    /// The configured seeds, and then the engines that have asked, the latest first.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        let askers: MutexGuard<'_, Vec<String>> = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
+        self.seeds.iter().chain(askers.iter().rev()).cloned().collect()
+    }
+}
