@@ -10,9 +10,10 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use super::build::{Built, ENGINE};
-use super::dereference::ObservedCluster;
+use super::build::Built;
 use super::formation::{self, Formation};
+use super::observed::ENGINE;
+use super::observed::ObservedCluster;
 use super::replacement::Replacement;
 use super::{MANAGER, NAME, upgrade};
 use crate::conditions::Finding;

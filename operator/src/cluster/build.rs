@@ -3,10 +3,11 @@
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
-use super::dereference::ObservedCluster;
 use super::encryption;
 use super::formation::{self, Formation};
 use super::identity;
+use super::observed::ENGINE;
+use super::observed::ObservedCluster;
 use super::placement::{self, Placement};
 use super::replacement::{self, Replacement};
 use super::validate::Settings;
@@ -19,8 +20,6 @@ use crate::hash::hash;
 use crate::pki::host::INSTALLED_DIR;
 use crate::pki::pods::ACCOUNT;
 
-/// The name of the engines' DaemonSet.
-pub(super) const ENGINE: &str = "cairn-engine";
 /// The headless Service by whose name engines find each other.
 const SERVICE: &str = "cairn-engines";
 /// The ports of the data links and of metrics.

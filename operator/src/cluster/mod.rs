@@ -16,6 +16,7 @@ pub(crate) mod diagnosis;
 mod encryption;
 mod formation;
 mod identity;
+mod observed;
 mod placement;
 mod relay;
 mod replacement;

@@ -21,7 +21,7 @@ use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::dereference::ObservedCluster;
+use super::observed::ObservedCluster;
 use super::validate::Settings;
 use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};

@@ -11,8 +11,8 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use serde_json::{Value, json};
 
-use super::dereference::ObservedCluster;
 use super::identity;
+use super::observed::ObservedCluster;
 use crate::context::{Context, Error};
 use crate::engines::CONFIG_ANNOTATION;
 use crate::hash::hash;

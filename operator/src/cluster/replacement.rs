@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, Health};
 
-use super::dereference::ObservedCluster;
+use super::observed::ObservedCluster;
 use crate::compat::quorums;
 use crate::engines::EnginePod;
 use crate::health::{self, Holder};

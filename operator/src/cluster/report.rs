@@ -8,8 +8,8 @@ use kube::ResourceExt;
 use kube::api::Api;
 
 use super::apply::Applied;
-use super::dereference::ObservedCluster;
 use super::formation::Formation;
+use super::observed::ObservedCluster;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
 use super::{LATER, MANAGER, SOON};

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
 use serde_json::Value;
 
-use super::dereference::ObservedCluster;
+use super::observed::ObservedCluster;
 use super::replacement::Replacement;
 use super::{canary, relay};
 use crate::budgets;

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::ClusterStatus;
 
-use super::permits::{NodeView, Verdict};
+use super::node::NodeView;
+use super::permits::Verdict;
 use crate::compat::quorums;
 
 /// Decides about each node, by its name.

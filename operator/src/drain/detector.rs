@@ -13,7 +13,8 @@ use kube::api::Api;
 use serde_json::{Value, json};
 
 use super::idle::{self, DETECTOR, Maker, Phase};
-use super::permits::{NodeView, Verdict};
+use super::node::NodeView;
+use super::permits::Verdict;
 use super::signs::{self, Cause};
 use crate::context::{Context, Error};
 

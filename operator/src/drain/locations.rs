@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::{ClusterStatus, Health, Volume};
 
-use super::permits::NodeView;
+use super::node::NodeView;
 use crate::context::Context;
 use crate::health::{self, HealthReport};
 

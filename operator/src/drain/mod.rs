@@ -22,6 +22,7 @@ mod domains;
 mod idle;
 mod locations;
 mod losses;
+mod node;
 mod observe;
 mod pdb;
 mod permits;

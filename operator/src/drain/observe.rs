@@ -13,8 +13,8 @@ use kube::api::{Api, ListParams};
 
 use super::idle::{self, COMPONENT, DETECTOR, GUARD, PLACEHOLDER, Phase};
 use super::losses::MemberView;
+use super::node::NodeView;
 use super::pdb;
-use super::permits::NodeView;
 use super::signs::Signs;
 use crate::budgets;
 use crate::context::{Context, Error};

@@ -14,7 +14,8 @@ use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
 use super::idle::{self, GUARD, Maker, Phase};
-use super::permits::{NodeView, Verdict};
+use super::node::NodeView;
+use super::permits::Verdict;
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
 

@@ -6,8 +6,8 @@
 use cairn_api::control::Health;
 use cairn_client::{Engines, Failure, joining};
 
+use super::node::NodeView;
 use super::observe::ObservedNodes;
-use super::permits::NodeView;
 use crate::context::Context;
 use crate::health::{self, Holder};
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use kube::api::Api;
 
-use super::permits::{NodeView, Verdict};
+use super::node::NodeView;
+use super::permits::Verdict;
 use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 use crate::crds::StorageNode;

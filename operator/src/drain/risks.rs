@@ -17,7 +17,8 @@ use prometheus_client::registry::Registry;
 
 use super::idle::Phase;
 use super::locations::{Group, Locations};
-use super::permits::{NodeView, Verdict};
+use super::node::NodeView;
+use super::permits::Verdict;
 use crate::conditions::{Finding, State};
 use crate::health::{self, Holder};
 

@@ -22,7 +22,7 @@ use cairn_api::control::{Health, NodeHealth};
 
 use super::idle::Phase;
 use super::locations::{Group, Locations};
-use super::permits::NodeView;
+use super::node::NodeView;
 use super::signs::Cause;
 use crate::health::{self, Holder};
 

@@ -1,9 +1,10 @@
 //! What engines of earlier releases say in words, or not at all. Each item names the last release that needs it.
 
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
-use crate::control::DiskCondition;
-use crate::reason::Reason;
+use crate::control::{Disk, DiskCondition};
+use crate::reason::{DOMAIN, Reason};
 
 /// Whether a call was refused because an engine lacks it or its feature. Every release answers so for those of the next.
 pub const fn is_unsupported(code: Code) -> bool {
@@ -25,7 +26,7 @@ pub fn reason_by_wording(status: &Status) -> Option<Reason> {
 }
 
 /// The condition of a disk that only has a `state`. Until abdf5d7.
-pub(crate) fn condition_by_wording(state: &str) -> DiskCondition {
+fn condition_by_wording(state: &str) -> DiskCondition {
     match state.split_once(':').map_or(state, |(condition, _)| condition) {
         "unclaimed" => DiskCondition::Unclaimed,
         "recovering" => DiskCondition::Recovering,
@@ -39,10 +40,29 @@ pub(crate) fn condition_by_wording(state: &str) -> DiskCondition {
     }
 }
 
+impl Reason {
+    /// The reason of a refusal, if it has one that this release knows.
+    pub fn of(status: &Status) -> Option<Self> {
+        match status.get_details_error_info().filter(|info| info.domain == DOMAIN) {
+            Some(info) => Self::ALL.into_iter().find(|reason| reason.name() == info.reason),
+            None => reason_by_wording(status),
+        }
+    }
+}
+
+impl Disk {
+    /// Its condition, whichever release has reported it.
+    pub fn condition(&self) -> DiskCondition {
+        match self.reported_condition() {
+            DiskCondition::Unspecified => condition_by_wording(&self.state),
+            reported => reported,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Disk;
 
     #[test]
     fn refusals_of_the_previous_release_get_their_reasons() {

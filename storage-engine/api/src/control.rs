@@ -27,14 +27,6 @@ impl Volume {
 }
 
 impl Disk {
-    /// Its condition, whichever release has reported it.
-    pub fn condition(&self) -> DiskCondition {
-        match self.reported_condition() {
-            DiskCondition::Unspecified => crate::compat::condition_by_wording(&self.state),
-            reported => reported,
-        }
-    }
-
     /// Whether it has failed for good. One that is unresponsive may recover.
     pub fn has_failed(&self) -> bool {
         self.condition() == DiskCondition::Failed

@@ -54,14 +54,6 @@ impl Reason {
         let details: ErrorDetails = ErrorDetails::with_error_info(self.name(), DOMAIN, []);
         Status::with_error_details(code, message, details)
     }
-
-    /// The reason of a refusal, if it has one that this release knows.
-    pub fn of(status: &Status) -> Option<Self> {
-        match status.get_details_error_info().filter(|info| info.domain == DOMAIN) {
-            Some(info) => Self::ALL.into_iter().find(|reason| reason.name() == info.reason),
-            None => crate::compat::reason_by_wording(status),
-        }
-    }
 }
 
 #[cfg(all(test, feature = "grpc"))]

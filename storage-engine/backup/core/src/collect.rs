@@ -19,9 +19,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
 
 use crate::error::{Error, Result, if_intact, twice};
+pub use crate::evidence::Collected;
 use crate::evidence::{Evidence, Live};
 use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, Origin};
 use crate::mutation::Mutation;
@@ -44,27 +44,6 @@ pub struct Collection {
     pub look: Look,
     /// Whether a person has said that all backups that the store does not show are deleted.
     pub forgets_missing: bool,
-}
-
-/// What a collection did.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
-pub struct Collected {
-    /// Deleted.
-    pub freed_bytes: u64,
-    /// Not needed, and locked still.
-    pub locked_bytes: u64,
-    /// Not needed, unless by an unfinished backup.
-    pub waiting_bytes: u64,
-    /// Not needed, unless by a backup that the store does not show, and that nothing says was deleted.
-    pub unaccounted_bytes: u64,
-    /// Such backups as far as their names are known, as `VOLUME@NAME`.
-    pub missing: Vec<String>,
-    /// Unfinished backups.
-    pub unfinished: Vec<String>,
-    /// Those that were idle for too long, and can never finish now.
-    pub given_up: Vec<String>,
-    /// The objects by which unfinished restores keep their backups' data.
-    pub holds: Vec<String>,
 }
 
 impl Repository {

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::collect::Collected;
+use serde::Serialize;
+
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
 use crate::mutation::Mutation;
@@ -204,4 +205,25 @@ impl Repository {
     pub(crate) fn bytes_of(&self, generation: &Generation) -> Result<u64> {
         Ok(self.objects_of(generation)?.iter().map(|object| object.bytes).sum())
     }
+}
+
+/// What a collection did.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
+pub struct Collected {
+    /// Deleted.
+    pub freed_bytes: u64,
+    /// Not needed, and locked still.
+    pub locked_bytes: u64,
+    /// Not needed, unless by an unfinished backup.
+    pub waiting_bytes: u64,
+    /// Not needed, unless by a backup that the store does not show, and that nothing says was deleted.
+    pub unaccounted_bytes: u64,
+    /// Such backups as far as their names are known, as `VOLUME@NAME`.
+    pub missing: Vec<String>,
+    /// Unfinished backups.
+    pub unfinished: Vec<String>,
+    /// Those that were idle for too long, and can never finish now.
+    pub given_up: Vec<String>,
+    /// The objects by which unfinished restores keep their backups' data.
+    pub holds: Vec<String>,
 }

@@ -3,6 +3,7 @@
 //! Decoding checks what the types alone do not guarantee (ids have 16 bytes, a kind is set). Whether a command makes sense is checked
 //! by [`crate::decide()`].
 
+mod accounts;
 mod commands;
 mod delta;
 mod maintenance;
@@ -11,7 +12,6 @@ mod records;
 mod salvage;
 mod sharing;
 mod snapshots;
-mod tenancy;
 mod undo;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
@@ -23,6 +23,7 @@ use crate::member_changes::MoveStep;
 use crate::records::{ServiceKind, WrappedKey};
 use crate::wire;
 
+pub use accounts::{decode_account, encode_account};
 pub use commands::{decode_command, encode_command};
 pub use delta::{apply_delta, encode_delta};
 pub use records::{
@@ -31,7 +32,6 @@ pub use records::{
 };
 pub use salvage::{decode_remains, encode_remains};
 pub use snapshots::{decode_snapshot, encode_snapshot};
-pub use tenancy::{decode_account, encode_account};
 
 /// The longest encoded command in bytes, as the log takes it.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;

@@ -363,7 +363,7 @@ pub fn encode_catalogue(catalogue: &Catalogue) -> Vec<u8> {
         accounts: catalogue
             .accounts
             .records()
-            .filter_map(super::tenancy::account_to_wire)
+            .filter_map(super::accounts::account_to_wire)
             .collect(),
         replacements: catalogue.replacements.values().map(replacement_to_wire).collect(),
         snapshots: catalogue.snapshots.values().map(snapshots::to_wire).collect(),
@@ -379,7 +379,7 @@ pub fn decode_catalogue(bytes: &[u8]) -> Result<Catalogue, CodecError> {
     })?;
     Ok(Catalogue {
         applied: LogIndex(message.applied),
-        accounts: super::tenancy::accounts_from_wire(message.accounts)?,
+        accounts: super::accounts::accounts_from_wire(message.accounts)?,
         cluster: message.cluster.map(cluster_from_wire).transpose()?,
         nodes: collect(message.nodes, node_from_wire)?
             .into_iter()

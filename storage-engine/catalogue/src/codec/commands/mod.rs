@@ -1,5 +1,7 @@
 //! Protobuf encoding of the commands in the meta group's log.
 
+mod tenancy;
+
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use prost::Message;
 
@@ -69,7 +71,7 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
-        Command::Tenancy(command) => Kind::Tenancy(super::tenancy::command_to_wire(*command)),
+        Command::Tenancy(command) => Kind::Tenancy(tenancy::command_to_wire(*command)),
         Command::Update(update) => Kind::Update(update_to_wire(*update)),
         Command::Exempt(command) => Kind::Exempt(nested_to_wire(*command).into()),
         Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
@@ -153,7 +155,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
-        Kind::Tenancy(message) => super::tenancy::command_from_wire(message)?.into(),
+        Kind::Tenancy(message) => tenancy::command_from_wire(message)?.into(),
         Kind::Update(message) => update_from_wire(message).into(),
         Kind::Exempt(message) => {
             Command::Exempt(command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?.into())
