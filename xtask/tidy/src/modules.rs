@@ -55,7 +55,7 @@ const CATALOGUE_ROWS: Rows = &[
     &["journal"],
     &["codec", "limits", "observation", "quota"],
     &["layout", "quorum"],
-    &["commands", "cut", "placement"],
+    &["commands", "compaction", "placement"],
     &["decide"],
     &["donors", "planner", "salvage", "samples"],
     &["lib"],

@@ -188,14 +188,8 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
         "a volume begins to fall asleep"
     );
     let replaced = async {
-        if hand(
-            engine,
-            volume,
-            AttachmentChange::take(ClientId::standby(attempt), false),
-        )
-        .await?
-            != Epoch(epoch + 1)
-        {
+        let fence: AttachmentChange = AttachmentChange::take(ClientId::standby(attempt), false);
+        if hand(engine, volume, fence).await? != Epoch(epoch + 1) {
             return Err(used());
         }
         // The fence has raised the epoch, which is part of the backup's name.
