@@ -463,6 +463,7 @@ impl Running {
                 }
             }
             Event::PeerSlow(disk) => self.context.note_congestion(disk, true),
+            Event::PeerConnected(disk) => self.context.links.accepted(disk, self.context.now),
             Event::PeerUp(disk) => self.peer_up(disk),
             Event::PeerDown(disk) => self.peer_down(disk),
             Event::PeerDrained { to, bytes } => {

@@ -101,6 +101,7 @@ impl Inbounds {
         };
         self.links.insert(serial, link);
         self.by_peer.insert(from, serial);
+        context.events.push(Event::PeerConnected(from));
         context.ring.submit(Tag::Inbound(serial), Operation::Receive(receiving));
     }
 

@@ -47,6 +47,8 @@ pub(crate) struct Links {
     pub(super) up: BTreeMap<DiskId, Link>,
     /// Those that are slow and full.
     pub(super) congested: BTreeMap<DiskId, Congestion>,
+    /// When each peer last connected to this core.
+    accepted: BTreeMap<DiskId, Timestamp>,
     /// Those for which somebody waits.
     contended: BTreeSet<DiskId>,
     /// A full queue has drained since turns were last given. The driver reports that after it has polled.
@@ -60,6 +62,15 @@ pub(crate) struct Links {
 impl Links {
     pub(crate) fn is_up(&self, disk: DiskId) -> bool {
         self.up.contains_key(&disk)
+    }
+
+    pub(crate) fn accepted(&mut self, disk: DiskId, now: Timestamp) {
+        self.accepted.insert(disk, now);
+    }
+
+    /// Whether a peer has connected anew since then. Links go one way, so a request may have arrived although its reply is lost.
+    pub(crate) fn has_reconnected(&self, disk: DiskId, since: Timestamp) -> bool {
+        self.accepted.get(&disk).is_some_and(|at| *at > since)
     }
 
     pub(crate) fn serves_streams(&self, disk: DiskId) -> bool {

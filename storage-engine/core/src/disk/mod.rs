@@ -415,7 +415,7 @@ impl DiskContext {
         match origin {
             Origin::Local(request) => self.mailbox.post_reply(GatewayReply { group, request, result }),
             Origin::Peer(disk, request) => {
-                // If the link is down the gateway asks again: it saw it break too.
+                // If the link is down, the gateway asks again after its timeout.
                 self.send(disk, PeerMessage::Reply(GatewayReply { group, request, result }));
             }
             Origin::Command(id) => self.end_command(id, command_result(result)),

@@ -528,6 +528,8 @@ pub enum Event {
     },
     /// Frames of a peer are arriving, but slowly, as judged by [`crate::Arrivals`].
     PeerSlow(DiskId),
+    /// A peer has connected to this core. What it sent on an earlier link, or while it had none, may be lost.
+    PeerConnected(DiskId),
     /// The link to a peer stands: what is sent from here on may arrive.
     PeerUp(DiskId),
     /// The link broke: what was sent and not yet received is gone.

@@ -65,9 +65,10 @@ impl Probe {
         }
     }
 
-    /// For how long a disk has owed an answer, counted from the end of any congestion. That is limited, since a reply may be lost.
+    /// For how long a disk has owed an answer, counted from the end of any congestion. Congestion is no excuse if the reply may be lost.
     pub(super) fn waited(&self, context: &DiskContext, disk: DiskId, since: Timestamp) -> Duration {
         let end: Timestamp = match self.congested {
+            _ if context.links.has_reconnected(disk, since) => since,
             _ if context.is_congested(disk) => context.now,
             Some((congested, at)) if congested == disk => at,
             _ => return context.now.since(since),

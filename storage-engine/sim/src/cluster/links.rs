@@ -192,6 +192,9 @@ impl Cluster {
             return;
         }
         link.is_up = true;
+        // Nothing waits for this event, so it needs no turn of its own.
+        let connected: Event = Event::PeerConnected(self.nodes[from].config.disk);
+        self.nodes[to].inbox.push(connected);
         self.deliver(from, Event::PeerUp(self.nodes[to].config.disk));
     }
 

@@ -98,6 +98,25 @@ fn a_remote_gateway_is_sent_each_read_once() {
 }
 
 #[test]
+fn replies_that_a_one_way_break_has_lost_are_asked_for_again_despite_congestion() {
+    let mut world: World = capped(6, &[3, 3]);
+    let reads: Pattern = Pattern {
+        is_read: true,
+        ..Pattern::writes(MIB, 1)
+    };
+    // The second volume keeps the gateway's own link congested.
+    world.start(1..2, Pattern::writes(MIB, 1), u64::MAX);
+    world.run(3 * SECOND);
+    world.take_latencies(0);
+    world.start(0..1, reads, MIB);
+    world.run(6 * SECOND);
+    assert!(world.take_latencies(0).is_empty(), "the read is still under way");
+    (0..3).for_each(|node| world.cluster.break_link(node, 3));
+    world.run(60 * SECOND);
+    assert!(!world.take_latencies(0).is_empty(), "{}", world.describe());
+}
+
+#[test]
 fn leaders_stay_while_links_are_full_in_both_directions() {
     transfer(capped(2, &[0, 1, 2, 3]), Pattern::writes(2 * MIB, 3), 9);
 }
