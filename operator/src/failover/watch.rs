@@ -1,6 +1,6 @@
 //! Tracks how long each node has been unreachable: for the engines by their vote, and for Kubernetes by its node lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,15 +64,16 @@ impl Watch {
         let Ok(health_report) = health::ask(context, &pods).await else {
             return Ok(None);
         };
-        let voted: BTreeMap<&str, &NodeHealth> = health_report
+        let (voted, forgotten): (BTreeMap<&str, &NodeHealth>, BTreeSet<&str>) = health_report
             .health
             .as_ref()
-            .map(|health| watched(health, &pods))
+            .map(|health| (watched(health, &pods), forgotten(health, &pods)))
             .unwrap_or_default();
         let silences: Vec<(String, bool)> = match &health_report.health {
             Some(_) => voted
                 .values()
                 .map(|node| (node.name.clone(), node.silent_ms > 0))
+                .chain(forgotten.iter().map(|name| ((*name).to_owned(), true)))
                 .collect(),
             None => crate::compat::silences::silences(context, &health_report.engines, self.is_calm()).await,
         };
@@ -91,7 +92,13 @@ impl Watch {
         let leases = leases.lock().await;
         let views = self.since.iter().filter_map(|(name, (is_silent, since))| {
             let node: Arc<Node> = context.cache.node(name)?;
-            let time: Duration = now.duration_since(*since);
+            let is_forgotten: bool = forgotten.contains(name.as_str());
+            // No engine counts a forgotten node's silence any more, so its kubelet's decides.
+            let time: Duration = if is_forgotten {
+                leases.age(name, now)
+            } else {
+                now.duration_since(*since)
+            };
             let voted: Option<&NodeHealth> = voted.get(name.as_str()).copied();
             Some(NodeView {
                 name: name.clone(),
@@ -106,7 +113,7 @@ impl Watch {
                 },
                 is_ready: is_ready(&node),
                 is_fenced: is_fenced(&node),
-                is_lost: voted.is_some_and(|node| node.gone),
+                is_lost: is_forgotten || voted.is_some_and(|node| node.gone),
             })
         });
         Ok(Some(ObservedNodes {
@@ -120,13 +127,37 @@ impl Watch {
 /// The nodes that can fail over, by name. The delay of a failover may be longer than it takes to declare a node's disks lost, so
 /// such a node counts for as long as it has an engine's pod and no successor.
 fn watched<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeMap<&'a str, &'a NodeHealth> {
-    let has_pod = |node: &NodeHealth| pods.iter().any(|pod| pod.node == node.name && !pod.leaving);
-    let lost = health.nodes.iter().filter(|node| node.gone && has_pod(node));
+    let lost = health
+        .nodes
+        .iter()
+        .filter(|node| node.gone && has_engine(pods, &node.name));
     let mut nodes: BTreeMap<&str, &NodeHealth> = BTreeMap::new();
     for node in lost.chain(health.nodes.iter().filter(|node| !node.gone)) {
         nodes.insert(&node.name, node);
     }
     nodes
+}
+
+/// Such nodes whose replicas are all rebuilt, so that the cluster lists them only among its former ones.
+fn forgotten<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeSet<&'a str> {
+    // The latest of each name comes first, and wins.
+    let fates: BTreeMap<&str, &str> = health
+        .former_nodes
+        .iter()
+        .rev()
+        .map(|former| (former.name.as_str(), former.fate.as_str()))
+        .collect();
+    fates
+        .into_iter()
+        .filter(|(name, fate)| {
+            *fate == "lost" && has_engine(pods, name) && health.nodes.iter().all(|node| node.name != *name)
+        })
+        .map(|(name, _)| name)
+        .collect()
+}
+
+fn has_engine(pods: &[EnginePod], node: &str) -> bool {
+    pods.iter().any(|pod| pod.node == node && !pod.leaving)
 }
 
 /// Notes each renewal of a lease when it happens, for ever.
@@ -180,6 +211,8 @@ pub(crate) fn is_ready(node: &Node) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::control::FormerNode;
+
     use super::*;
 
     #[test]
@@ -209,5 +242,35 @@ mod tests {
             .map(|(name, node)| (name, node.gone))
             .collect();
         assert_eq!(found, [("dead", true), ("reinstalled", false)]);
+    }
+
+    #[test]
+    fn a_lost_node_is_still_watched_after_its_rebuild() {
+        let former = |(name, fate): (&str, &str)| FormerNode {
+            name: name.to_owned(),
+            fate: fate.to_owned(),
+            ..FormerNode::default()
+        };
+        let health: Health = Health {
+            nodes: vec![NodeHealth {
+                name: "reinstalled".to_owned(),
+                ..NodeHealth::default()
+            }],
+            former_nodes: [
+                ("dead", "lost"),
+                ("deleted", "lost"),
+                ("reinstalled", "lost"),
+                ("retired", "retired"),
+                ("retired", "lost"),
+            ]
+            .map(former)
+            .into(),
+            ..Health::default()
+        };
+        let pods: [EnginePod; 3] = ["dead", "reinstalled", "retired"].map(|node| EnginePod {
+            node: node.to_owned(),
+            ..EnginePod::default()
+        });
+        assert_eq!(forgotten(&health, &pods), ["dead"].into());
     }
 }
