@@ -95,6 +95,7 @@ pub fn recognise(path: &Path) -> Result<Option<String>, DiskError> {
         path: path.to_owned(),
         source,
     })?;
+    mirror::refuse_partition(path)?;
     let size_bytes = end_of(path, &mut file)?;
     recognise::recognise(&file, size_bytes).map_err(|source| DiskError::Io {
         path: path.to_owned(),
@@ -129,6 +130,8 @@ pub fn format(
     options: FormatOptions,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Superblock, DiskError> {
+    // Even with `force`, since the disk could not be opened afterwards.
+    mirror::refuse_partition(path)?;
     let create = options.size.is_some() && !path.exists();
     if !create
         && !options.force
@@ -581,16 +584,6 @@ fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblo
             expected_bytes,
         });
     }
-    let unreadable = |source: io::Error| DiskError::Io {
-        path: path.to_owned(),
-        action: "looking for RAID metadata",
-        source,
-    };
-    match mirror::member(path, superblock.device_size, size_bytes).map_err(unreadable)? {
-        Some(found) => Err(DiskError::RaidMember {
-            path: path.to_owned(),
-            found,
-        }),
-        None => Ok(superblock),
-    }
+    mirror::refuse_member(path, superblock.device_size, size_bytes)?;
+    Ok(superblock)
 }

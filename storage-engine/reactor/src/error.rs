@@ -189,7 +189,10 @@ pub enum DiskError {
         source: Box<ChooseError>,
     },
     /// The disk is on a mirror, and this is one side of it. Writes to it would be lost when the mirror is assembled.
-    #[error("{path} is {found} that holds a Cairn disk: assemble the array, and use its device")]
+    #[error(
+        "{path} is {found}: assemble the array, and use its device. If it no longer exists, `wipefs {path}` lists the stale \
+         signature, and its option --offset erases only that"
+    )]
     RaidMember {
         /// The member.
         path: PathBuf,

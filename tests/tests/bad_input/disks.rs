@@ -278,7 +278,22 @@ fn a_partition_on_one_side_of_a_mirror_is_not_opened() -> Result<()> {
             ensure!(said.contains("md RAID array"), "{said}");
             Ok(())
         })?;
-        cluster.engines[0].kill()
+        cluster.engines[0].kill()?;
+        let first_block = || -> Result<[u8; 4096]> {
+            let mut block: [u8; 4096] = [0; 4096];
+            File::open(&partition)?.read_exact(&mut block)?;
+            Ok(block)
+        };
+        let before: [u8; 4096] = first_block()?;
+        let said: String = cluster
+            .run(&["disk", "format", &partition, "--force", "--no-zero"])?
+            .text();
+        ensure!(
+            said.contains(&format!("`wipefs {}`", member.device.display())),
+            "{said}"
+        );
+        ensure!(first_block()? == before, "it was formatted before it was refused");
+        Ok(())
     })
 }
 

@@ -7,21 +7,35 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::error::DiskError;
 use crate::recognise::raid_member;
 
-/// Describes the array of which this device, or the one that it is a partition of, is a member.
-pub(super) fn member(path: &Path, disk_bytes: u64, size_bytes: u64) -> io::Result<Option<&'static str>> {
-    for (path, from, size_bytes) in [(path.to_owned(), disk_bytes, size_bytes)]
+/// Refuses a disk whose device, or the one that it is a partition of, is a member of an array.
+pub(super) fn refuse_member(path: &Path, disk_bytes: u64, size_bytes: u64) -> Result<(), DiskError> {
+    for (member, from, size_bytes) in [(path.to_owned(), disk_bytes, size_bytes)]
         .into_iter()
         .chain(parent(path))
+        .filter(|(_, from, size_bytes)| from < size_bytes)
     {
-        if from < size_bytes
-            && let Some(found) = raid_member(&File::open(path)?, from, size_bytes)?
-        {
-            return Ok(Some(found));
+        let found: io::Result<Option<&str>> = File::open(&member).and_then(|file| raid_member(&file, from, size_bytes));
+        match found {
+            Ok(None) => {}
+            Ok(Some(found)) => return Err(DiskError::RaidMember { path: member, found }),
+            Err(source) => {
+                return Err(DiskError::Io {
+                    path: member,
+                    action: "looking for RAID metadata",
+                    source,
+                });
+            }
         }
     }
-    Ok(None)
+    Ok(())
+}
+
+/// Refuses a partition of such a member, whatever the partition contains.
+pub(super) fn refuse_partition(path: &Path) -> Result<(), DiskError> {
+    refuse_member(path, 0, 0)
 }
 
 /// The device that a partition is on, the end of its last partition, and its size. A container may be given only the partition.
