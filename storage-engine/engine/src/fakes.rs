@@ -333,6 +333,13 @@ impl World {
         self.state().disks[path].label.clone()
     }
 
+    /// Makes a disk appear at a second path, too.
+    pub(crate) fn show_at(&self, path: &Path, second: &Path) {
+        let label: DiskLabel = self.label(path);
+        Self::format(self, second);
+        self.state().disks.get_mut(second).unwrap().label = label;
+    }
+
     /// Gives the disk another owner.
     pub(crate) fn relabel(&self, path: &Path, cluster: ClusterId, node: NodeId) {
         let mut state = self.state();

@@ -127,6 +127,17 @@ fn devices(backend: &dyn DiskBackend) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Whether another device stands on the one at this path. That may begin after the disk was first seen there.
+pub(crate) fn is_covered(backend: &dyn DiskBackend, path: &Path) -> bool {
+    let places: Places = backend.places();
+    path.canonicalize().is_ok_and(|node| {
+        sysfs::list(&places)
+            .unwrap_or_default()
+            .iter()
+            .any(|device| places.node(&device.name) == node && !sysfs::names(&device.folder.join("holders")).is_empty())
+    })
+}
+
 /// Gives a missing disk the path of a device that has appeared with its id. If a device was there without it, it is a copy.
 pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
     let backend = disks.backend();
@@ -138,11 +149,17 @@ pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
         path: slot.config.path.clone(),
         pool: slot.config.pool.clone(),
     };
-    let present: Vec<PathBuf> = devices(backend.as_ref());
     let is_new = |path: &PathBuf| *path != added.path && !slot.searched.contains(path);
-    let found: Option<PathBuf> = present
-        .iter()
-        .any(is_new)
+    let (mut present, mut has_appeared): (Vec<PathBuf>, bool) = (devices(backend.as_ref()), false);
+    // A device that could not be read is searched again.
+    present.retain(|path| {
+        !is_new(path)
+            || backend
+                .peek(path)
+                .inspect(|label| has_appeared |= label.as_ref().is_some_and(|label| label.disk == id))
+                .is_ok()
+    });
+    let found: Option<PathBuf> = has_appeared
         .then(|| find(backend.as_ref(), &added).ok())
         .flatten()
         .filter(is_new);
@@ -160,12 +177,15 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
         let label = backend.peek(path).ok().flatten();
         label.is_some_and(|label| label.disk == added.id)
     };
-    if is_it(&added.path) {
+    let is_in_place: bool = is_it(&added.path);
+    if is_in_place && !is_covered(backend, &added.path) {
         return Ok(added.path.clone());
     }
     let mut found: Vec<PathBuf> = devices(backend);
     found.retain(|path| is_it(path));
     match found.len() {
+        // Opening it will say who uses it.
+        0 if is_in_place => Ok(added.path.clone()),
         0 => Err(format!(
             "disk {} was added to this engine and is not there any more",
             added.id
@@ -182,6 +202,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fakes::World;
 
     #[test]
     fn what_was_added_is_remembered_once_and_damage_is_told() {
@@ -202,5 +223,34 @@ mod tests {
             remember(directory.path(), added(3, "/d")).is_err(),
             "nothing is forgotten silently"
         );
+    }
+
+    #[test]
+    fn a_disk_is_found_on_the_multipath_device_that_has_covered_its_path() {
+        let directory: tempfile::TempDir = tempfile::tempdir().unwrap();
+        let root: PathBuf = directory.path().canonicalize().unwrap();
+        let backend: World = World::default();
+        // The fake has its sysfs beside its first disk.
+        World::format(&backend, &root.join("a"));
+        std::fs::create_dir(root.join("dev")).unwrap();
+        let [path, map]: [PathBuf; 2] = ["sdb", "dm-0"].map(|name| {
+            let folder: PathBuf = root.join("sys/block").join(name);
+            std::fs::create_dir_all(folder.join("holders")).unwrap();
+            std::fs::write(folder.join("size"), "2048\n").unwrap();
+            std::fs::write(folder.join("dev"), "8:16\n").unwrap();
+            std::fs::write(root.join("dev").join(name), "").unwrap();
+            root.join("dev").join(name)
+        });
+        World::format(&backend, &path);
+        let added: Added = Added {
+            id: backend.label(&path).disk,
+            path: path.clone(),
+            pool: String::new(),
+        };
+        assert_eq!(find(&backend, &added), Ok(path.clone()));
+        std::fs::write(root.join("sys/block/sdb/holders/dm-0"), "").unwrap();
+        assert_eq!(find(&backend, &added), Ok(path.clone()), "no other device has it");
+        backend.show_at(&path, &map);
+        assert_eq!(find(&backend, &added), Ok(map));
     }
 }

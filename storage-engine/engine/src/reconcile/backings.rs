@@ -108,7 +108,8 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     let examine = move || {
         // First, so that a mount during this look is left for the next one to find.
         let mount: Option<Mount> = memory::searched_on(backend.as_ref(), &path);
-        if mount.is_none() || !path.exists() || path.is_dir() || is_being_written(&path) {
+        let is_covered = || !path.is_file() && memory::is_covered(backend.as_ref(), &path);
+        if mount.is_none() || !path.exists() || path.is_dir() || is_being_written(&path) || is_covered() {
             return Ok((mount, false));
         }
         let label = backend.peek(&path);
