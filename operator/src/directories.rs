@@ -2,7 +2,7 @@
 //!
 //! A pod mounts the outermost directory that the image does not need itself, such as `/mnt` for `/mnt/data/cairn`, and receives later
 //! mounts below it. So the engine sees a filesystem that is mounted after it has started, and the kubelet does not create a pool's
-//! directory on the root disk meanwhile. Paths are the same inside and outside.
+//! directory on the root disk meanwhile. It does create the outermost one, even if that is the pool's own. Paths are the same inside and outside.
 //!
 //! Deleting a pool must not take its disks away. So a directory also stays mounted while any node reports a disk in it.
 
