@@ -38,6 +38,8 @@ pub const COPY_SALVAGED: &str = "cairn.storage/copy-salvaged.";
 pub const COPY_LEASE: &str = "cairn.storage/copy-lease";
 /// The value of [`COPY_LEASE`] when a worker last found that its cluster is not the primary. It fences and unfences nothing.
 pub const COPY_LEASE_OVER: &str = "cairn.storage/copy-lease-over";
+/// The volume has had all of its primary's settings. Without it, a default may only mean that an earlier release has not copied a setting.
+pub const COPY_CONFIGURED: &str = "cairn.storage/copy-configured";
 /// The holder of a drain request whose node is emptied before other nodes that retire.
 pub const EVICTING_HOLDER: &str = "evict";
 

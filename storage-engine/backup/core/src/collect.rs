@@ -19,7 +19,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-
 use crate::error::{Error, Result, if_intact, twice};
 pub use crate::evidence::Collected;
 use crate::evidence::{Evidence, Live};

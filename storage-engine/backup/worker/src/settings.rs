@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
+use cairn_api::labels::COPY_CONFIGURED;
 use cairn_api::spec::VolumeSpec;
 use cairn_backup_core::Result;
 use cairn_backup_core::format::Subject;
@@ -19,12 +20,21 @@ const KEY: &str = "cairn.storage/settings";
 struct Note {
     cluster: String,
     settings: BTreeMap<String, String>,
+    /// Whether the volume had the label [`COPY_CONFIGURED`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_configured: bool,
 }
 
 /// The cluster whose volume had the settings among these notes, and all of them.
 pub(crate) fn read(notes: &BTreeMap<String, String>) -> Option<(String, VolumeSpec)> {
     let note: Note = serde_json::from_str(notes.get(KEY)?).ok()?;
     Some((note.cluster, VolumeSpec::read_known(note.settings)))
+}
+
+/// Whether these notes are of a volume that has had all of its primary's settings.
+pub(crate) fn is_configured(notes: &BTreeMap<String, String>) -> bool {
+    let note: Option<Note> = notes.get(KEY).and_then(|text| serde_json::from_str(text).ok());
+    note.is_some_and(|note| note.is_configured)
 }
 
 /// The settings that a backup's volume had, as far as they were stored. Its size is that of the backup's id.
@@ -43,6 +53,7 @@ impl Cluster {
         let note: Note = Note {
             cluster: self.id().to_owned(),
             settings: VolumeSpec::from(volume).texts().collect(),
+            is_configured: volume.labels.contains_key(COPY_CONFIGURED),
         };
         (KEY.to_owned(), serde_json::json!(note).to_string())
     }

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
+use cairn_api::labels::{
+    CLAIM, COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged,
+};
 use cairn_api::state::{Access, Operation, State};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::format::{Id, Lost};
@@ -243,6 +245,7 @@ impl Site for ClusterSite {
                 (COPY_LEASE, ""),
                 (COPY_LEASE_OVER, ""),
                 (COPY_REPORT, ""),
+                (COPY_CONFIGURED, ""),
             ],
         )
     }

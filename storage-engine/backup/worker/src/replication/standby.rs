@@ -2,9 +2,13 @@
 //!
 //! Most settings are compared with the primary's in every round. Placement is inherited when the volume is created, and then follows
 //! only changes on the primary, so that each cluster keeps its own pools and counts across failovers.
+//!
+//! A primary that was promoted under an earlier release never got its predecessor's settings. Its defaults must not strip that
+//! volume's protection. So until either volume has had all of the other's settings, a default counts only if the primary has changed to it.
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
+use cairn_api::labels::COPY_CONFIGURED;
 use cairn_api::spec::{Mutability, Storage, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
@@ -69,24 +73,39 @@ pub(super) fn configure(
     let Some((sender, primary)) = settings::read(&shape.notes).filter(|(sender, _)| sender != cluster.id()) else {
         return Ok(());
     };
-    let present: VolumeSpec = VolumeSpec::from(&cluster.volume(name)?);
+    let volume: api::Volume = cluster.volume(name)?;
+    let (present, was_configured): (VolumeSpec, bool) =
+        (VolumeSpec::from(&volume), volume.labels.contains_key(COPY_CONFIGURED));
     let (always, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
     let mut wanted: VolumeSpec =
         always.only(|setting| setting.mutability == Mutability::InPlace || setting.storage == Storage::Label);
     for key in present.labels.keys() {
         wanted.labels.entry(key.clone()).or_default();
     }
-    let earlier: Option<(String, VolumeSpec)> = before.and_then(|shape| settings::read(&shape.notes));
-    let moved: VolumeSpec = match earlier {
-        Some((same, earlier)) if same == sender => placement.changes_from(&earlier).changes_from(&present),
-        _ => VolumeSpec::default(),
+    let earlier: Option<VolumeSpec> = before
+        .and_then(|shape| settings::read(&shape.notes))
+        .and_then(|(same, earlier)| (same == sender).then_some(earlier));
+    let moved: VolumeSpec = earlier
+        .as_ref()
+        .map(|earlier| placement.changes_from(earlier).changes_from(&present))
+        .unwrap_or_default();
+    let all: VolumeSpec = wanted.changes_from(&present);
+    let change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
+        all.clone()
+    } else {
+        chosen(&all, earlier.as_ref())
     };
-    let change: VolumeSpec = wanted.changes_from(&present);
+    let becomes_configured: bool = !was_configured && change == all;
     // On engines of an earlier release, a tenant's quota or a user's labels could block the rounds.
-    if (change.is_empty() && moved.is_empty()) || cluster.engine_without(Feature::Spec)?.is_some() {
+    if (change.is_empty() && moved.is_empty() && !becomes_configured)
+        || cluster.engine_without(Feature::Spec)?.is_some()
+    {
         return Ok(());
     }
     update(cluster, name, token, &change)?;
+    if becomes_configured {
+        cluster.label(name, [(COPY_CONFIGURED, "true")])?;
+    }
     for error in follow_placement(cluster, (name, token), &moved, own) {
         if matches!(error, Error::Unavailable(_)) {
             return Err(error);
@@ -94,6 +113,21 @@ pub(super) fn configure(
         tracing::warn!(volume = name, %error, "a standby volume keeps its placement, although its primary's has changed");
     }
     Ok(())
+}
+
+/// The part of a change that somebody has chosen on the primary: values other than defaults, and what differs from its `earlier` round.
+fn chosen(change: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
+    let defaults: VolumeSpec = VolumeSpec::from(&api::Volume::default());
+    let mut chosen: VolumeSpec = change.only(|setting| {
+        [Some(&defaults), earlier]
+            .into_iter()
+            .flatten()
+            .any(|other| (setting.get)(other) != (setting.get)(change))
+    });
+    chosen
+        .labels
+        .retain(|key, value| !value.is_empty() || earlier.is_some_and(|earlier| earlier.labels.contains_key(key)));
+    chosen
 }
 
 fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Result<()> {
@@ -139,4 +173,28 @@ fn follow_placement(cluster: &Cluster, (name, token): (&str, u64), moved: &Volum
         );
     }
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_replace_a_former_primarys_settings_only_if_they_were_chosen() {
+        let plain: VolumeSpec = VolumeSpec::from(&api::Volume::default());
+        let protected: VolumeSpec = VolumeSpec {
+            bin_s: Some(Some(30 * 86_400)),
+            points: Some(true),
+            tenant: Some("shop".to_owned()),
+            labels: [("team".to_owned(), "web".to_owned())].into(),
+            ..plain.clone()
+        };
+        let mut strip: VolumeSpec = plain.changes_from(&protected);
+        strip.labels.insert("team".to_owned(), String::new());
+        assert_eq!((strip.bin_s, strip.points), (Some(None), Some(false)));
+        assert!(chosen(&strip, None).is_empty() && chosen(&strip, Some(&plain)).is_empty());
+        assert_eq!(chosen(&strip, Some(&protected)), strip);
+        let protect: VolumeSpec = protected.changes_from(&plain);
+        assert_eq!(chosen(&protect, None), protect);
+    }
 }
