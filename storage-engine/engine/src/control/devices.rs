@@ -30,8 +30,8 @@ use crate::state::channels::Client;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the reply waits for the catalogue to hear of another pool.
-const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the reply waits for the catalogue to hear of a new disk, or of another pool.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The engine that a request is for, if that is another one.
@@ -137,7 +137,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     if request.change_pool {
         return change_pool(engine, target.own, &request.path, pool).await;
     }
-    let disk: DiskId = take_in(engine, target, pool, count).await?;
+    let disk: DiskId = take_in(engine, target, pool.clone(), count).await?;
     let added: api::Disk = wait(engine, disk).await;
     engine.signals.wake();
     if let Some(DiskState::Failed(reason)) = engine.disks.regions_of(disk).pop().map(|view| view.state) {
@@ -146,6 +146,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
             request.path
         )));
     }
+    until_registered(engine, disk, &pool).await;
     let Some(directory) = directory else { return Ok(added) };
     directory.resize(engine, disk, added.size_bytes).await?;
     Ok(wait(engine, disk).await)
