@@ -5,6 +5,7 @@
 mod attach;
 pub mod bootstrap;
 pub mod compat;
+pub mod copies;
 pub mod diagnosis;
 pub mod disks;
 mod engines;

@@ -220,7 +220,7 @@ fn an_undeleted_standby_has_its_last_round() -> Result<()> {
     })
 }
 
-/// Exports a volume from its disk, while its engine is down.
+/// Exports a volume from its disk to the file `image`, while its engine is down.
 pub(crate) fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
     standby.cluster.engines[0].kill()?;
     let (disk, image) = (
@@ -228,12 +228,34 @@ pub(crate) fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
         standby.cluster.dir().join("image"),
     );
     let export: Tool = standby.cluster.cairn().args(["disk", "export"]).arg(disk).arg(words);
-    let ran: Ran = export.arg(&image).run()?;
     if image.exists() {
-        std::fs::remove_file(image)?;
+        std::fs::remove_file(&image)?;
     }
+    let ran: Ran = export.arg(&image).run()?;
     standby.cluster.start_engines()?;
     standby.cluster.wait_ready().map(|()| ran)
+}
+
+#[test]
+fn a_fenced_primary_is_exported_from_its_disk_with_the_writes_after_its_last_round() -> Result<()> {
+    with_sites(&alone(), |[mut east, west], _| {
+        east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        east.load(10)?.stop();
+        let unsent: Vec<u8> = read(east.cluster, "data")?;
+        west.ok("promote s3/shop --force --yes")?;
+        // Any command fences a former primary. This one then fails, and leaves its content alone.
+        ensure!(east.ok("delete s3/shop").is_err());
+        ensure!(east.cluster.volume("data")?["attached_to"] == "standby.cairn.storage");
+        let ran: Ran = export(&mut east, "data")?;
+        ensure!(
+            ran.code == Some(0) && ran.text().contains("fenced primary"),
+            "{}",
+            ran.text()
+        );
+        ensure!(std::fs::read(east.cluster.dir().join("image"))? == unsent);
+        Ok(())
+    })
 }
 
 #[test]

@@ -11,7 +11,8 @@ use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::reserved::Owner;
 use cairn_api::state::{Content, Operation, State};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
-use cairn_catalogue::SnapshotRecord;
+use cairn_catalogue::{SnapshotRecord, VolumeRecord};
+use cairn_client::copies::holds_own_writes;
 use cairn_client::{Failure, Kind};
 use cairn_export::{History, Image, Region};
 use serde::Serialize;
@@ -28,6 +29,8 @@ const RISK_OF_PARTIAL: &str =
     "a copy took this snapshot while it applied a round, so it may be a mixture of two rounds";
 const RISK_OF_UNNAMED: &str = "this is a standby, and no catalogue names its last snapshot, so it may be a mixture of two rounds: give \
      --catalogue to be sure";
+const RISK_OF_FENCED: &str = "the catalogue says that this is a fenced primary, with its clients' writes. If that catalogue is older than \
+     the disk, the volume may have become a standby since, and be a mixture of two rounds";
 const NAME_A_CATALOGUE: &str =
     "give a number, or --catalogue with the data_dir of any engine or a disk with a member of the meta group";
 
@@ -322,6 +325,7 @@ impl<'a> Contents<'a> {
                 format!("add @id:{id} for the content that it was to get"),
             ),
             None if !history.is_standby() || complete.into_iter().flatten().any(is_same) => Default::default(),
+            None if self.is_fenced_primary(volume, round) => return Ok(Some(RISK_OF_FENCED)),
             None if unnamed.is_some_and(is_same) => return Ok(Some(RISK_OF_UNNAMED)),
             None => {
                 let remedy: String = match (round, unnamed) {
@@ -347,6 +351,26 @@ impl<'a> Contents<'a> {
                 &remedy,
             )),
         }
+    }
+
+    /// Whether the newest catalogue says that no round was written into the volume. It counts only if it knows of the replica's
+    /// snapshots, and the replica has its last round: a replica that lags behind a promotion has half of one.
+    fn is_fenced_primary(&self, volume: &Volume, round: Option<&Snapshot>) -> bool {
+        let group: GroupId = volume.volume_id;
+        let Some(newest) = self.catalogues.all.iter().max_by_key(|copy| copy.applied) else {
+            return false;
+        };
+        let is_known = |own: &Snapshot| {
+            Point::of(own.snapshot_id).is_some()
+                || newest
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|cluster| own.snapshot_id < cluster.next_snapshot)
+        };
+        let record: Option<&VolumeRecord> = newest.volumes.get(&group);
+        record.is_some_and(|record| holds_own_writes(&record.policy.labels))
+            && newest.last_round(group).map(|last| last.id) == round.map(|own| own.snapshot_id)
+            && volume.snapshots.iter().all(is_known)
     }
 
     fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {

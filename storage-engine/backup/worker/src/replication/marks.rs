@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use cairn_api::labels::{COPY, COPY_LEFT};
 use cairn_backup_core::replication::{Holding, Mark};
+use cairn_client::copies::{MARK_OWN, MARK_PREFIX};
 
-const PREFIX: &str = "cairn.storage/copy.";
-const OWN: &str = "own";
 const NO_ROUND: &str = "no-round";
 
 pub(super) type Labels = BTreeMap<String, String>;
@@ -18,7 +17,7 @@ pub(super) fn copy_of(labels: &Labels) -> Option<&String> {
 }
 
 fn prefix(copy: &str) -> String {
-    format!("{PREFIX}{:.8}.", blake3::hash(copy.as_bytes()).to_hex().as_str())
+    format!("{MARK_PREFIX}{:.8}.", blake3::hash(copy.as_bytes()).to_hex().as_str())
 }
 
 pub(super) fn newest(labels: &Labels, copy: &str) -> Option<Mark> {
@@ -26,7 +25,7 @@ pub(super) fn newest(labels: &Labels, copy: &str) -> Option<Mark> {
     let marks = labels.iter().filter_map(|(key, value)| {
         let (epoch, sequence): (&str, &str) = key.strip_prefix(&prefix)?.split_once('.')?;
         let holding: Holding = match value.as_str() {
-            OWN => Holding::Own,
+            MARK_OWN => Holding::Own,
             NO_ROUND => Holding::Standby(None),
             _ => Holding::Standby(Some(value.clone())),
         };
@@ -42,7 +41,7 @@ pub(super) fn newest(labels: &Labels, copy: &str) -> Option<Mark> {
 pub(super) fn clearing(labels: &Labels) -> Labels {
     labels
         .keys()
-        .filter(|key| key.starts_with(PREFIX))
+        .filter(|key| key.starts_with(MARK_PREFIX))
         .map(|key| (key.clone(), String::new()))
         .collect()
 }
@@ -51,7 +50,7 @@ pub(super) fn clearing(labels: &Labels) -> Labels {
 pub(super) fn adding(labels: &Labels, copy: &str, mark: &Mark) -> Option<Labels> {
     let (epoch, sequence): (u64, u64) = mark.version;
     let value: &str = match &mark.holding {
-        Holding::Own => OWN,
+        Holding::Own => MARK_OWN,
         Holding::Standby(name) => name.as_deref().unwrap_or(NO_ROUND),
     };
     let mut update: Labels = clearing(labels);

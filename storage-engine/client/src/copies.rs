@@ -1,0 +1,36 @@
+//! A volume's membership in a copy, as workers write it in labels and engines read it.
+
+use std::collections::BTreeMap;
+
+use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED};
+
+/// The start of the labels that mark what a member holds.
+pub const MARK_PREFIX: &str = "cairn.storage/copy.";
+/// The value of a mark for what the volume's own clients have written.
+pub const MARK_OWN: &str = "own";
+
+/// Whether a volume is a member into which no round was written since its clients last had it. A worker marks a volume before it writes.
+pub fn holds_own_writes(labels: &BTreeMap<String, String>) -> bool {
+    let is_doubt = |(key, value): (&String, &String)| {
+        key == COPY_LEFT || key.starts_with(COPY_SALVAGED) || (key.starts_with(MARK_PREFIX) && value != MARK_OWN)
+    };
+    labels.contains_key(COPY) && !labels.iter().any(is_doubt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_sign_of_a_round_outweighs_a_mark_of_own_writes() {
+        let own: BTreeMap<String, String> = [(COPY, "shop@1"), ("cairn.storage/copy.1.2.0", MARK_OWN)]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
+        assert!(holds_own_writes(&own) && !holds_own_writes(&BTreeMap::new()));
+        for key in ["cairn.storage/copy.1.1.7", "cairn.storage/copy-salvaged.1", COPY_LEFT] {
+            let mut doubtful: BTreeMap<String, String> = own.clone();
+            doubtful.insert(key.to_owned(), "no-round".to_owned());
+            assert!(!holds_own_writes(&doubtful), "{key}");
+        }
+    }
+}
