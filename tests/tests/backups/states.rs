@@ -63,6 +63,23 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
 }
 
 #[test]
+fn the_last_round_follows_its_volume_into_the_bin_and_back() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let written: u64 = east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        let round: String = snapshots(west.cluster, "data")?.remove(0);
+        // The calls of the CSI driver, and of the previous release's command.
+        typed(west.cluster, "volume delete data --force --keep-snapshots")?;
+        typed(west.cluster, &format!("snapshot delete data@{round} --now"))?;
+        typed(west.cluster, "volume undelete data")?;
+        ensure!(snapshots(west.cluster, "data")? == [round]);
+        west.copy("release data wal --yes").ok()?;
+        ensure!(west.last()? == written);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
     with_sites(&alone(), |[mut east, _], _| {
         let before: u64 = east.load(10)?.stop();
