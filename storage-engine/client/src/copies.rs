@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED};
+use cairn_api::labels::{COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED};
+
+use crate::reports::COPY_REPORT;
 
 /// The start of the labels that mark what a member holds.
 pub const MARK_PREFIX: &str = "cairn.storage/copy.";
@@ -15,6 +17,13 @@ pub fn holds_own_writes(labels: &BTreeMap<String, String>) -> bool {
         key == COPY_LEFT || key.starts_with(COPY_SALVAGED) || (key.starts_with(MARK_PREFIX) && value != MARK_OWN)
     };
     labels.contains_key(COPY) && !labels.iter().any(is_doubt)
+}
+
+/// The update of labels that takes a volume out of a copy. Its marks stay, since a release needs them.
+pub fn leaving(copy: &str) -> BTreeMap<String, String> {
+    let removed = [COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_REPORT, COPY_CONFIGURED].map(|key| (key, ""));
+    let all = removed.into_iter().chain([(COPY_LEFT, copy)]);
+    all.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 #[cfg(test)]

@@ -80,6 +80,42 @@ fn the_last_round_follows_its_volume_into_the_bin_and_back() -> Result<()> {
 }
 
 #[test]
+fn a_member_that_is_undeleted_under_another_name_has_left_its_copy() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        let data: Vec<u8> = read(east.cluster, "data")?;
+        typed(west.cluster, "volume delete data --force")?;
+        ensure!(typed(west.cluster, "volume undelete data --as wal").is_err());
+        typed(west.cluster, "volume undelete data")?;
+        ensure!(west.cluster.volume("data")?["replication"].is_object());
+
+        // It has the snapshot of the same round as the volume whose name it takes.
+        for words in [
+            "delete data --force",
+            "delete wal --force --now",
+            "undelete data --as wal",
+        ] {
+            typed(west.cluster, &format!("volume {words}"))?;
+        }
+        east.round()?;
+        let ran: Ran = west.copy("run s3/shop --once").run()?;
+        ensure!(
+            ran.code != Some(0) && ran.text().contains("not part of the copy"),
+            "{}",
+            ran.text()
+        );
+        west.copy("release wal --yes").ok()?;
+        ensure!(read(west.cluster, "wal")? == data);
+
+        typed(east.cluster, "volume delete data --force")?;
+        typed(east.cluster, "volume undelete data --as old")?;
+        ensure!(east.cluster.volume("old")?["replication"].is_null());
+        Ok(())
+    })
+}
+
+#[test]
 fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
     with_sites(&alone(), |[mut east, _], _| {
         let before: u64 = east.load(10)?.stop();

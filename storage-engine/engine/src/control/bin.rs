@@ -5,13 +5,16 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
+use cairn_api::labels::COPY;
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::reserved::ASLEEP;
+use cairn_api::spec::VolumeSpec;
 use cairn_api::state::Operation;
-use cairn_catalogue::{Binned, Catalogue, Command, Protection, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeRecord, decide};
+use cairn_client::copies;
 use tonic::Status;
 
-use super::{settings, sharing};
+use super::{settings, sharing, update};
 use crate::clock::now_unix_s;
 use crate::peers::purge::{entry, item};
 use crate::peers::{feature_gates, route, volume_state};
@@ -86,8 +89,27 @@ pub(super) async fn undelete(
     {
         tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
     }
-    let command: UndoCommand = UndoCommand::Undelete(item(request.volume_id, request.snapshot_id), request.name);
-    engine.meta.execute(&Command::Undo(command)).await?;
+    let item: Item = item(request.volume_id, request.snapshot_id);
+    let command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
+    // A copy knows its members by name, and would take a renamed one for another member.
+    if let Some(volume) = catalogue.volumes.get(&item.group)
+        && item.snapshot.is_none()
+        && volume.name != request.name
+        && let Some(copy) = volume.policy.labels.get(COPY)
+    {
+        decide(&catalogue, &command).map_err(route::refuse)?;
+        let change: VolumeSpec = VolumeSpec {
+            labels: copies::leaving(copy),
+            ..VolumeSpec::default()
+        };
+        update::commit(
+            engine,
+            &Update::new(volume.group, &volume.policy.terms, &change),
+            api::Actor::Cairn,
+        )
+        .await?;
+    }
+    engine.meta.execute(&command).await?;
     engine.signals.wake();
     Ok(api::UndeleteReply {})
 }

@@ -1,5 +1,6 @@
 //! What a step that has succeeded has done to volumes, snapshots and backups. `None` means that it must not succeed.
 
+use super::Role;
 use super::{Cluster, Content, Data, Holder, Model, Origin, Volume};
 use crate::image::{self, Image, LARGE, SMALL};
 use crate::setting::{Setting, Settings};
@@ -139,7 +140,12 @@ impl Cluster {
         let (index, _): (usize, &Volume) = self.binned(step.volume).nth_back(choice)?;
         let (name, mut volume): (Name, Volume) = self.bin.remove(index);
         volume.is_exported = false;
-        self.add(if step.operation == UndeleteAs { step.other } else { name }, volume)
+        let new: Name = if step.operation == UndeleteAs { step.other } else { name };
+        // It has left its copy. If it is fenced, it still needs a release.
+        if new != name && volume.holder != Holder::Fence {
+            volume.role = Role::None;
+        }
+        self.add(new, volume)
     }
 
     fn restore(&mut self, step: &Step, backup: Option<&Data>) -> Option<()> {

@@ -8,16 +8,14 @@ use std::time::{Duration, Instant};
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::labels::{
-    CLAIM, COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged,
-};
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
 use cairn_api::state::{Access, Operation, State};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::format::{Id, Lost};
 use cairn_backup_core::replication::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
-use cairn_client::reports::COPY_REPORT;
+use cairn_client::copies;
 use tonic::{Code, Status};
 
 use super::marks::{self, Labels};
@@ -237,17 +235,7 @@ impl Site for ClusterSite {
         let (_, Some(copy)) = self.labels(volume)? else {
             return Ok(());
         };
-        self.cluster.label(
-            volume,
-            [
-                (COPY_LEFT, copy.as_str()),
-                (COPY, ""),
-                (COPY_LEASE, ""),
-                (COPY_LEASE_OVER, ""),
-                (COPY_REPORT, ""),
-                (COPY_CONFIGURED, ""),
-            ],
-        )
+        self.cluster.label(volume, copies::leaving(&copy))
     }
 
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
