@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::labels::{COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED};
+use cairn_api::reserved::Owner;
 
 use crate::reports::COPY_REPORT;
 
@@ -10,6 +11,19 @@ use crate::reports::COPY_REPORT;
 pub const MARK_PREFIX: &str = "cairn.storage/copy.";
 /// The value of a mark for what the volume's own clients have written.
 pub const MARK_OWN: &str = "own";
+/// How many snapshots a member may have beside those of rounds. The rest of a volume's 1,000 is reserved for rounds and failovers.
+pub const SNAPSHOTS_MAX: usize = 990;
+
+/// Refuses a member that has, or is to get, so many snapshots that a failover could run out of them half way.
+pub fn check_snapshots<'a>(volume: &str, names: impl Iterator<Item = &'a str>, more: usize) -> Result<(), String> {
+    let is_round = |name: &&str| matches!(Owner::of(name), Owner::Round | Owner::PartialRound);
+    match names.filter(|name| !is_round(name)).count() {
+        count if count + more <= SNAPSHOTS_MAX => Ok(()),
+        count => Err(format!(
+            "volume '{volume}' has {count} snapshots, and a member of a copy may have {SNAPSHOTS_MAX}, since a failover needs the others: delete some first"
+        )),
+    }
+}
 
 /// Whether a volume is a member into which no round was written since its clients last had it. A worker marks a volume before it writes.
 pub fn holds_own_writes(labels: &BTreeMap<String, String>) -> bool {
@@ -29,6 +43,14 @@ pub fn leaving(copy: &str) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rounds_do_not_count_for_a_members_snapshots() {
+        let names = |count: usize| std::iter::repeat_n("nightly", count).chain(["copy-1-2-0123456789abcdef"]);
+        assert_eq!(check_snapshots("db", names(989), 1), Ok(()));
+        assert_eq!(check_snapshots("db", names(990), 0), Ok(()));
+        assert!(check_snapshots("db", names(990), 1).is_err_and(|why| why.contains("has 990 snapshots")));
+    }
 
     #[test]
     fn any_sign_of_a_round_outweighs_a_mark_of_own_writes() {

@@ -186,7 +186,7 @@ fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
 fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
     let _turn: File = worker.turn().map_err(to_cli_error)?;
     worker.repair();
-    worker.replicator().demote(force).map_err(|error| match error {
+    worker.demote(force).map_err(|error| match error {
         Error::Conflict(_) if !force => {
             to_cli_error(error).with_remedy("on the primary, stop the volumes' clients first, or add --force")
         }

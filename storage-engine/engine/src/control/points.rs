@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use super::volume_leader::{self, Found, Leader};
 use super::{snapshots, update};
 use crate::clock::now_unix_s;
+use crate::peers::volume_state;
 use crate::peers::{feature_gates, lookup, on_leader, route};
 use crate::reconcile::points::take;
 use crate::state::Engine;
@@ -172,7 +173,10 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
         Point::named(&request.name),
         keepable.or_else(|| catalogue.snapshot_by_name(volume.group, &request.name)),
     ) {
-        (Some(point), _) => UndoCommand::Keep(volume.group, point.id()),
+        (Some(point), known) => {
+            volume_state::check_reserve(&catalogue, volume, usize::from(known.is_none()))?;
+            UndoCommand::Keep(volume.group, point.id())
+        }
         (None, Some(own))
             if own.kept_name() == request.name && feature_gates::are_known(engine, &catalogue, Feature::History) =>
         {

@@ -9,6 +9,7 @@ use cairn_api::labels::COPY;
 use cairn_api::reserved::Owner;
 use cairn_api::state::{Access, Content, Life, Operation, State};
 use cairn_catalogue::{Catalogue, Rewrite, SnapshotPhase, VolumeRecord};
+use cairn_client::copies;
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
@@ -81,7 +82,23 @@ pub(crate) async fn admit<'a>(
         ),
     };
     state.admit(operation, name)?;
+    match operation {
+        Snapshot | Clone => check_reserve(catalogue, volume, 1)?,
+        // One keeps its target, and one the content that it replaces.
+        Revert => check_reserve(catalogue, volume, 2)?,
+        Attach | Share | Export | Change | Sleep | JoinCopy | Round | Delete | DiskExport => {}
+    }
     Ok(volume)
+}
+
+/// Refuses `more` snapshots if they would take the places that are reserved for a copy.
+pub(crate) fn check_reserve(catalogue: &Catalogue, volume: &VolumeRecord, more: usize) -> Result<(), Status> {
+    const _: () = assert!(copies::SNAPSHOTS_MAX + 10 <= cairn_core::SNAPSHOTS_MAX);
+    if !is_copied(catalogue, volume) {
+        return Ok(());
+    }
+    let names = catalogue.snapshots_of(volume.group).map(|own| own.name.as_str());
+    copies::check_snapshots(&volume.name, names, more).map_err(Status::failed_precondition)
 }
 
 /// On the meta leader: admits snapshots of this name. No round begins until the guard is dropped, so they are committed before that.

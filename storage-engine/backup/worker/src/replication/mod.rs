@@ -25,7 +25,7 @@ pub use site::MANIFEST_NOTE;
 pub use standby::Placement;
 pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, if_found};
 use crate::target::{IDLE_MAX, collect};
 
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
@@ -96,6 +96,17 @@ impl CopyWorker {
             .and_then(|()| File::create(&self.lock))
             .and_then(|file| file.lock().map(|()| file));
         locked.map_err(|error| Error::Failed(format!("cannot lock {}: {error}", self.lock.display())))
+    }
+
+    /// Begins a planned failover, unless it could not be cancelled. See [`Replicator::demote`].
+    pub fn demote(&self, force: bool) -> Result<()> {
+        let role: Role = self.journal.role()?;
+        if role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
+            for volume in &role.settings.volumes {
+                if_found(self.site.check_reserve(volume))?;
+            }
+        }
+        self.replicator().demote(force)
     }
 
     /// The copy's state.

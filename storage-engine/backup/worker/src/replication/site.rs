@@ -93,6 +93,12 @@ impl ClusterSite {
         Ok(all)
     }
 
+    /// Engines keep a member from taking the snapshots that a failover needs, but it may have had them before.
+    pub(super) fn check_reserve(&self, volume: &str) -> Result<()> {
+        let all: Vec<api::Snapshot> = self.ready_snapshots(volume)?;
+        copies::check_snapshots(volume, all.iter().map(|own| own.name.as_str()), 0).map_err(Error::Locked)
+    }
+
     fn expand(&self, volume: &str, size_bytes: u64) -> Result<()> {
         let doing: String = format!("cannot expand standby volume '{volume}'");
         self.cluster.persist(|| {
@@ -216,6 +222,7 @@ impl Site for ClusterSite {
             State::from(volume)
                 .admit(Operation::JoinCopy, &volume.name)
                 .map_err(|refusal| Error::Conflict(refusal.message))?;
+            self.check_reserve(&volume.name)?;
         }
         new.into_iter().try_for_each(|volume| {
             let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
