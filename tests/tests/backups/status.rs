@@ -62,8 +62,17 @@ fn a_failed_backup_a_full_quota_and_an_unserved_restore_last_until_their_remedy(
             shows(cluster, &[])?;
         }
 
-        json(cluster, "restore vault/data@good restored --no-wait")?;
         typed(cluster, "volume set data --tenant shop")?;
+        ensure!(json(cluster, "create data --to vault --name good").is_err());
+        shows(cluster, &[])?;
+        typed(cluster, "tenant set shop --backup-space 0")?;
+        ensure!(json(cluster, "create data --to vault --name refused").is_err());
+        typed(cluster, "tenant delete shop")?;
+        shows(cluster, &["BackupFailed"])?;
+        json(cluster, "create data --to vault")?;
+        shows(cluster, &[])?;
+
+        json(cluster, "restore vault/data@good restored --no-wait")?;
         typed(cluster, "tenant set shop --volumes 1")?;
         shows(cluster, &["RestoreStalled", "QuotaNearlyUsed"])?;
         let restored: Value = typed(cluster, "volume wake restored")?;

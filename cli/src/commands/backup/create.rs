@@ -15,9 +15,7 @@ use crate::views::{BackupView, BackupsMadeView};
 pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliError> {
     let repository: Repository = job.open(&args.to).inspect_err(|_| {
         if let (Ok(cluster), Ok(target)) = (job.cluster(), job.target(&args.to)) {
-            args.volumes
-                .iter()
-                .for_each(|volume| cluster.report_unopened(&target, volume));
+            cluster.report_unopened(&target, &args.volumes);
         }
     })?;
     if args.lock.is_some() {
@@ -36,6 +34,11 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .name
             .clone()
             .map_or_else(|| free_name(&repository, &args.volumes), Ok)
+            .inspect_err(|error| {
+                if let Ok(cluster) = job.cluster() {
+                    cluster.report_unprepared(&repository, &args.volumes, error);
+                }
+            })
             .map_err(to_cli_error)?,
         locked_until_unix_s: args.lock.map(|time| now_unix_s() + time.as_secs()),
         bytes_per_s: args.rate.map(|rate| rate.0),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
 use cairn_api::labels::{COPY, KEY_NAME, POOL, TENANT, ZONES};
+use cairn_api::reserved::ASLEEP;
 use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
@@ -116,7 +117,13 @@ impl Cluster {
         progress: Progress<'_>,
         around: AroundCut<'_>,
     ) -> Result<Vec<Made>> {
-        let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) = self.prepare(repository, order, around)?;
+        let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) =
+            self.prepare(repository, order, around).inspect_err(|error| {
+                // Nobody misses the backup of a volume that stays awake.
+                if !order.name.starts_with(ASLEEP) {
+                    self.report_unprepared(repository, &Vec::from_iter(order.volumes.keys().cloned()), error);
+                }
+            })?;
         let track = |snapshots: &[api::Snapshot], stage: Stage<'_>| {
             snapshots
                 .iter()

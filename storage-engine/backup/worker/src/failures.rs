@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use cairn_api::control as api;
 use cairn_api::reserved::ASLEEP;
 use cairn_api::reserved::Owner;
-use cairn_backup_core::{Repository, Result};
+use cairn_backup_core::format::RepositoryKey;
+use cairn_backup_core::{Error, Repository, Result};
 pub(crate) use cairn_client::reports::FAILED_BACKUP as LABELS;
 
 use crate::cluster::Cluster;
@@ -17,7 +18,7 @@ use crate::latest::{self, Labels};
 use crate::snapshots::prefix;
 use crate::target::Target;
 
-/// Ends the value of a label for a backup that could not open its target, and so has no snapshot.
+/// Ends the value of a label for a backup that has failed before it had a snapshot.
 const UNOPENED: &str = "unopened";
 
 /// Whether a volume's labels name a backup that failed, and that no later one has made up for.
@@ -35,10 +36,32 @@ pub(crate) enum Stage<'a> {
 }
 
 impl Cluster {
-    /// Records that a volume was not backed up, because the target could not be opened.
-    pub fn report_unopened(&self, target: &Target, volume: &str) {
-        let key: String = format!("{LABELS}target-{:.8}", target.id());
-        self.report(volume, &key, &(prefix(&target.key) + UNOPENED));
+    /// Records that volumes were not backed up, because the target could not be opened.
+    pub fn report_unopened(&self, target: &Target, volumes: &[String]) {
+        self.report_without_snapshot(&target.key, volumes);
+    }
+
+    /// Records that backups have failed before their snapshots. A mistake in the request is only its sender's problem.
+    pub fn report_unprepared(&self, repository: &Repository, volumes: &[String], error: &Error) {
+        match error {
+            Error::NotFound(_) | Error::Invalid(_) | Error::Conflict(_) => {}
+            Error::Damaged { .. }
+            | Error::Locked(_)
+            | Error::Unavailable(_)
+            | Error::Refused(..)
+            | Error::Failed(_) => {
+                self.report_without_snapshot(repository.key(), volumes);
+            }
+        }
+    }
+
+    fn report_without_snapshot(&self, key: &RepositoryKey, volumes: &[String]) {
+        let label: String = format!("{LABELS}target-{:.8}", key.id().to_string());
+        if self.takes_reports() {
+            for volume in volumes {
+                self.write_report(volume, &label, &(prefix(key) + UNOPENED));
+            }
+        }
     }
 
     /// Updates the labels of failures and of the last backup. It does not wait for engines that are offline: a snapshot that it misses is
