@@ -52,6 +52,11 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
             found.add("QuotaNearlyUsed", sentence, &[]);
         }
     }
+    // Another problem is the likely cause.
+    if seen.is_partial && found.0.is_empty() {
+        let sentence: &str = "The engines did not answer every request, so there may be problems that are not shown";
+        found.add("DiagnosisIncomplete", sentence.to_owned(), &[]);
+    }
     found.0.sort_by_key(|problem| problem.severity);
     found.0
 }

@@ -3,6 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use tonic::Response;
 
 use crate::engines::Engines;
@@ -18,6 +19,8 @@ pub struct Observation {
     pub engines: Vec<api::EngineActivity>,
     /// Quotas and their use.
     pub tenants: Vec<api::Tenant>,
+    /// Whether a call has failed that the engines should have answered.
+    pub is_partial: bool,
     /// The observer's time, with which workers' deadlines are compared.
     pub unix_s: u64,
 }
@@ -49,6 +52,8 @@ impl Observation {
                 engines.glance(async |client| client.get_health(api::GetHealthRequest { without_leader: true }).await),
                 engines.glance(async move |client| client.list_tenants(request.clone()).await),
             );
+            seen.is_partial = (health.is_none() || tenants.is_none() || seen.engines.is_empty())
+                && seen.cluster.engine_without(Feature::Tenancy).is_none();
             seen.health = health.map(Response::into_inner).unwrap_or_default();
             seen.tenants = tenants.map(Response::into_inner).unwrap_or_default().tenants;
         }

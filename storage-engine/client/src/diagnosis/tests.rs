@@ -68,6 +68,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("RestoreStalled", restore),
     ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
     ("RevertStalled", obstruct_revert),
+    ("DiagnosisIncomplete", |it| it.is_partial = true),
 ];
 
 #[rustfmt::skip]
