@@ -158,6 +158,40 @@ fn a_standby_follows_its_primarys_settings_through_failovers_whatever_the_quotas
 }
 
 #[test]
+fn a_tenants_default_limit_does_not_become_a_volumes_own() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let iops = |cluster: &Cluster, name: &str| cluster.volume(name).map(|volume| volume["limits"]["iops"].as_u64());
+        typed(east.cluster, "tenant set shop --default-iops 500")?;
+        typed(west.cluster, "tenant set shop --default-iops 700")?;
+        typed(east.cluster, "volume set data --tenant shop")?;
+        typed(east.cluster, "volume set wal --tenant shop --iops 900")?;
+        typed(east.cluster, "volume clone data same")?;
+        typed(east.cluster, "volume clone data other --tenant lab")?;
+        json(east.cluster, "create data --to s3 --name one")?;
+        json(west.cluster, "restore s3/data@one restored")?;
+        east.round().and_then(|_| west.round())?;
+        ensure!([iops(east.cluster, "same")?, iops(east.cluster, "other")?] == [Some(500), None]);
+        east.ok("demote s3/shop")?;
+        west.ok("promote s3/shop")?;
+        typed(west.cluster, "tenant set shop --default-iops 800")?;
+        west.round().and_then(|_| east.round())?;
+        for (site, name, limit) in [
+            (&west, "restored", 800),
+            (&west, "data", 800),
+            (&west, "wal", 900),
+            (&east, "data", 500),
+        ] {
+            ensure!(
+                iops(site.cluster, name)? == Some(limit),
+                "{}",
+                site.cluster.volume(name)?
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_standbys_rounds_wait_for_no_limit_and_grow_past_its_quota() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         (0..40).try_for_each(|block| write(east.cluster, 0, "data", 2 * block, &[7; 4096]))?;

@@ -288,7 +288,7 @@ impl Cluster {
             snapshot.volume_id
         };
         let mut labels: BTreeMap<String, String> = labels_of(&volume);
-        labels.extend([self.note_settings(&volume)]);
+        labels.extend([self.note_settings(&volume)?]);
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),

@@ -48,14 +48,28 @@ pub fn of_backup(subject: &Subject) -> VolumeSpec {
 }
 
 impl Cluster {
+    /// A volume's settings, without the limits that are its tenant's defaults: those belong to the quota, and change with it.
+    pub(crate) fn own_settings(&self, volume: &api::Volume) -> Result<VolumeSpec> {
+        let mut spec: VolumeSpec = VolumeSpec::from(volume);
+        if spec.iops.flatten().or(spec.bandwidth.flatten()).is_some()
+            && let Some(quota) = self.tenant(volume)?.and_then(|tenant| tenant.quota)
+        {
+            spec.iops = spec.iops.map(|own| own.filter(|own| *own != quota.default_iops));
+            spec.bandwidth = spec
+                .bandwidth
+                .map(|own| own.filter(|own| *own != quota.default_bytes_per_s));
+        }
+        Ok(spec)
+    }
+
     /// The key and value of the note with a volume's settings.
-    pub(crate) fn note_settings(&self, volume: &api::Volume) -> (String, String) {
+    pub(crate) fn note_settings(&self, volume: &api::Volume) -> Result<(String, String)> {
         let note: Note = Note {
             cluster: self.id().to_owned(),
-            settings: VolumeSpec::from(volume).texts().collect(),
+            settings: self.own_settings(volume)?.texts().collect(),
             is_configured: volume.labels.contains_key(COPY_CONFIGURED),
         };
-        (KEY.to_owned(), serde_json::json!(note).to_string())
+        Ok((KEY.to_owned(), serde_json::json!(note).to_string()))
     }
 
     /// A new volume, once it has all the settings that its creation has named.

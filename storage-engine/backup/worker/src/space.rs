@@ -93,9 +93,15 @@ impl Cluster {
         }
     }
 
-    /// The volume's tenant, its use and its limit, if it has one.
-    fn quota(&self, volume: &str) -> Result<Option<(String, u64, u64)>> {
-        let Some(name) = tenant_of(&self.volume(volume)?).map(str::to_owned) else {
+    /// After a backup. Without a limit, the next collection suffices.
+    pub(crate) fn note_space(&self, repository: &Repository, volume: &str) -> Result<()> {
+        self.quota(volume)?
+            .map_or(Ok(()), |_| self.measure_space(repository, Some(volume)))
+    }
+
+    /// The volume's tenant, if it has one.
+    pub(crate) fn tenant(&self, volume: &api::Volume) -> Result<Option<api::Tenant>> {
+        let Some(name) = tenant_of(volume).map(str::to_owned) else {
             return Ok(None);
         };
         let request: api::ListTenantsRequest = api::ListTenantsRequest {
@@ -105,19 +111,18 @@ impl Cluster {
         let listed: api::ListTenantsReply = self.call("cannot read the quota", async |client| {
             client.list_tenants(request.clone()).await
         })?;
-        Ok(listed.tenants.into_iter().find_map(|own| {
+        Ok(listed.tenants.into_iter().next())
+    }
+
+    /// The volume's tenant, its use and its limit, if it has one.
+    fn quota(&self, volume: &str) -> Result<Option<(String, u64, u64)>> {
+        Ok(self.tenant(&self.volume(volume)?)?.and_then(|own| {
             Some((
                 own.name,
                 own.used.get(BACKUP_SPACE).copied().unwrap_or(0),
                 *own.quota?.limits.get(BACKUP_SPACE)?,
             ))
         }))
-    }
-
-    /// After a backup. Without a limit, the next collection suffices.
-    pub(crate) fn note_space(&self, repository: &Repository, volume: &str) -> Result<()> {
-        self.quota(volume)?
-            .map_or(Ok(()), |_| self.measure_space(repository, Some(volume)))
     }
 
     /// Refuses a new backup of a tenant that is at its limit. That of a sleep frees more than it takes.

@@ -40,6 +40,16 @@ fn is_free_for_clones(setting: &Setting) -> bool {
     setting.mutability == Mutability::InPlace || setting.storage == Storage::Label
 }
 
+/// What a clone takes from its source. Limits that are a tenant's defaults are left to the clone's own tenant.
+fn bequest(catalogue: &Catalogue, source: &VolumeRecord) -> VolumeSpec {
+    let mut spec: VolumeSpec = spec_of(catalogue, source).only(is_free_for_clones);
+    if let Some(quota) = catalogue.accounts.quotas.get(&source.policy.terms.tenant) {
+        spec.iops.take_if(|own| *own == Some(quota.default_iops));
+        spec.bandwidth.take_if(|own| *own == Some(quota.default_bytes_per_s));
+    }
+    spec
+}
+
 /// Resolves a request's settings, and writes those that have a field into it.
 pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequest) -> Result<Resolved, Status> {
     let Some(settings) = request.settings.take() else {
@@ -53,7 +63,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         .volume_by_name(&request.name)
         .or_else(|| catalogue.volume_or_kept(&request.source_volume));
     let all: VolumeSpec = match base {
-        Some(base) => named.clone().or(&spec_of(&catalogue, base).only(is_free_for_clones)),
+        Some(base) => named.clone().or(&bequest(&catalogue, base)),
         None => with_what_fits(&engine.config, &catalogue, named.clone(), &inherited),
     };
     let fields: api::CreateVolumeRequest = all.creation(&request.name, &VolumeSpec::default());

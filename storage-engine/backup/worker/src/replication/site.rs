@@ -197,7 +197,7 @@ impl Site for ClusterSite {
     fn shape(&self, volume: &str) -> Result<Shape> {
         let volume: api::Volume = self.cluster.volume(volume)?;
         let (replicas, encrypted): (u32, bool) = (replicas_of(&volume), volume.encryption.is_some());
-        let settings: (String, String) = self.cluster.note_settings(&volume);
+        let settings: (String, String) = self.cluster.note_settings(&volume)?;
         let labels = volume
             .labels
             .into_iter()

@@ -89,7 +89,10 @@ pub(super) fn configure(
         .as_ref()
         .map(|earlier| placement.changes_from(earlier).changes_from(&present))
         .unwrap_or_default();
-    let all: VolumeSpec = wanted.changes_from(&present);
+    // A limit that equals the default of this cluster's tenant is both that limit and none.
+    let all: VolumeSpec = wanted
+        .changes_from(&present)
+        .changes_from(&cluster.own_settings(&volume)?);
     let change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
         all.clone()
     } else {
