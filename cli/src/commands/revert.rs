@@ -5,6 +5,7 @@ use cairn_api::features::Feature;
 use cairn_api::history::{Point, REVERT_HOLDER, Rollout};
 use cairn_api::labels::ROLLOUT;
 use cairn_api::reserved::Owner;
+use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
@@ -112,10 +113,9 @@ async fn preview(context: &Context, source: &str, snapshot: String, new: &str) -
         new.to_owned()
     };
     let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
-        name,
         source_volume: source.to_owned(),
         source_snapshot: snapshot,
-        ..control::CreateVolumeRequest::default()
+        ..VolumeSpec::default().creation(&name, &VolumeSpec::default())
     };
     show(
         context,

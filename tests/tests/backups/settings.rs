@@ -76,7 +76,9 @@ fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it()
         json(cluster, "create v --to vault --name one")?;
         json(cluster, "restore vault/v@one restored")?;
         typed(cluster, "volume clone v cloned")?;
-        ["v", "restored", "cloned"]
+        typed(cluster, "snapshot create v --name then")?;
+        typed(cluster, "volume revert v --to then --preview previewed")?;
+        ["v", "restored", "cloned", "previewed"]
             .iter()
             .try_for_each(|name| has(cluster, name, &wanted))?;
 
