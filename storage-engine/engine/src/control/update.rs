@@ -147,6 +147,20 @@ pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Re
             }
             return Ok(());
         }
+        // A worker repeats what was left undone, and a round that nobody has asked for must not end a rollback.
+        (Some([first, rest @ ..]), true) if actor == Actor::Cairn => {
+            match exempt::execute(engine, first, actor).await {
+                // It may have more labels than the older command allows.
+                Err(MetaError::Refused(_)) => {}
+                verdict => {
+                    verdict?;
+                    for step in rest {
+                        exempt::execute(engine, step, actor).await?;
+                    }
+                    return Ok(());
+                }
+            }
+        }
         (Some([only]), true) => match engine.meta.execute(only).await {
             Err(MetaError::Refused(_)) => {}
             verdict => return Ok(verdict.map(drop)?),
