@@ -270,6 +270,8 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
         sleep(cluster)?;
         let lost: usize = cluster.leader("v")?;
         cluster.engines[lost].kill()?;
+        let remove: String = format!("cluster remove {} --yes", cluster.engines[lost].config.name);
+        wait::until("nothing is lost with its node", TIMEOUT, || typed(cluster, &remove))?;
         wait::until("it wakes", TIMEOUT, || typed(cluster, "volume wake v"))?;
         let mut client: Client = Client::connect(&cluster.engines[(lost + 1) % 3].nbd_unix(), "v")?;
         ensure!(client.read(0, 4096)? == [7; 4096], "it has other content");

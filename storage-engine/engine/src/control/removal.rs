@@ -100,6 +100,8 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
         .groups()
         // A deleted volume counts only for its snapshots. The clones that read from it are on the same disks, and need no quorum of it.
         .filter(|group| group.volume.is_some_and(|volume| !volume.hidden) || catalogue.has_visible_snapshots(group.id))
+        // A backup has all of a sleeping volume, and it wakes on other nodes.
+        .filter(|group| group.volume.is_some_and(|volume| !volume.policy.tier.is_asleep))
         .filter_map(finding)
         .collect()
 }
