@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
+use cairn_backup::replication;
 use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target, check_name};
 use cairn_tls::pem;
 
@@ -258,7 +259,15 @@ pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result
             .iter()
             .any(|other| job.target(other).is_ok_and(|other| other.id() == target.id()))
     };
-    if let Some(target) = target.filter(|target| !keeps_snapshots && !is_in_use(target))
+    let target: Option<Target> = target.filter(|target| !is_in_use(target));
+    if let (Some(target), Ok(cluster)) = (&target, job.cluster()) {
+        for copy in replication::copies_in(&cluster, target).unwrap_or_default() {
+            remark(&format!(
+                "warning: copy '{copy}' gets no rounds without this target, and a primary with --fence-after is fenced: add the target again, or run `cairn copy release` for its volumes"
+            ));
+        }
+    }
+    if let Some(target) = target.filter(|_| !keeps_snapshots)
         && let Err(error) = job
             .cluster()
             .and_then(|cluster| cluster.forget_target(&target).map_err(to_cli_error))

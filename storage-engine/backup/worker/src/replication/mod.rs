@@ -20,13 +20,14 @@ pub use cairn_backup_core::replication::{
 };
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
+use cairn_client::reports::copy_of;
 use site::ClusterSite;
 pub use site::MANIFEST_NOTE;
 pub use standby::Placement;
 pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
 
 use crate::cluster::{Cluster, if_found};
-use crate::target::{IDLE_MAX, collect};
+use crate::target::{IDLE_MAX, Target, collect};
 
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 /// How often a standby looks for a new round, unless the interval is shorter.
@@ -50,6 +51,24 @@ pub fn diverged(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
     status::diverged(&ClusterSite::new(cluster, None, Placement::default()), volume)
 }
 
+/// The names of the copies in a target that have volumes in this cluster. It does not need the store.
+pub fn copies_in(cluster: &Cluster, target: &Target) -> Result<BTreeSet<String>> {
+    let (suffix, mut names): (String, BTreeSet<String>) = (label_of("", &target.id()), BTreeSet::new());
+    cluster.each_volume(|volume| {
+        names.extend(
+            copy_of(volume)
+                .and_then(|label| label.strip_suffix(&suffix))
+                .map(str::to_owned),
+        );
+    })?;
+    Ok(names)
+}
+
+/// The value of the label by which a volume is in a copy.
+fn label_of(copy: &str, repository_id: &str) -> String {
+    format!("{copy}@{repository_id:.8}")
+}
+
 /// One cluster's side of a copy.
 pub struct CopyWorker {
     journal: Journal,
@@ -69,7 +88,7 @@ impl CopyWorker {
         placement: Placement,
         folder: &Path,
     ) -> Result<Self> {
-        let mark: String = format!("{name}@{:.8}", repository.key().id().to_string());
+        let mark: String = label_of(name, &repository.key().id().to_string());
         Ok(Self {
             journal: Journal::new(repository, name)?,
             lock: folder.join(format!("{mark}-{}.lock", cluster.id())),
