@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
+use cairn_api::spec::VolumeSpec;
+use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Manifest, Order, Pin, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
@@ -276,20 +278,28 @@ impl Backups {
     pub(super) async fn restore<F: Future<Output = Result<api::Volume, Status>>>(
         &self,
         (path, id): (BackupPath, BackupId),
-        like: api::CreateVolumeRequest,
+        mut like: api::CreateVolumeRequest,
         make: impl FnOnce(api::CreateVolumeRequest) -> F,
     ) -> Result<api::Volume, Status> {
-        let (restore_bytes, (pin, warning)): (u64, (Pin, Option<String>)) = self
+        let (manifest, (pin, warning)): (Manifest, (Pin, Option<String>)) = self
             .ask(&path, move |_, repository, _| {
                 let (pin, warning) = restore::pin(repository, &id)?;
-                Ok((repository.pinned(&pin)?.data_bytes(), (pin, warning)))
+                Ok((repository.pinned(&pin)?, (pin, warning)))
             })
             .await?;
         warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
+        // No class can name these, so they come from the source, as for a clone.
+        let stored: VolumeSpec = of_backup(&manifest.subject);
+        let inherited: VolumeSpec = VolumeSpec {
+            burst_ms: stored.burst_ms,
+            labels: stored.labels,
+            ..VolumeSpec::default()
+        };
+        like.settings.get_or_insert_default().named.extend(inherited.texts());
         let made = make(api::CreateVolumeRequest {
             source_snapshot: path.to_string(),
             source_backup: pin.to_string(),
-            restore_bytes,
+            restore_bytes: manifest.data_bytes(),
             ..like
         })
         .await;

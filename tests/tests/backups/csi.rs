@@ -123,6 +123,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(cluster, "secret", 16 * MIB)?;
     Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
+    cluster.json(&["volume", "set", "secret", "--label", "team=red"])?;
     let (_controller, runtime, client) = connect(cluster)?;
     wait::until("the backup is ready", TIMEOUT, || {
         let made = runtime
@@ -141,6 +142,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     // The controller finds this one by itself, as it does after a restart.
     json(cluster, &format!("restore {HANDLE} typed --no-wait"))?;
     for name in ["claim", "typed"] {
+        ensure!(cluster.volume(name)?["labels"]["team"] == "red", "{name}");
         ensure!(
             cluster.volume(name)?["encryption"].is_object() && read(cluster, name)? == read(cluster, "secret")?,
             "{name}"
