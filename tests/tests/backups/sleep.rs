@@ -270,9 +270,36 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
         sleep(cluster)?;
         let lost: usize = cluster.leader("v")?;
         cluster.engines[lost].kill()?;
-        let remove: String = format!("cluster remove {} --yes", cluster.engines[lost].config.name);
-        wait::until("nothing is lost with its node", TIMEOUT, || typed(cluster, &remove))?;
         wait::until("it wakes", TIMEOUT, || typed(cluster, "volume wake v"))?;
+        let mut client: Client = Client::connect(&cluster.engines[(lost + 1) % 3].nbd_unix(), "v")?;
+        ensure!(client.read(0, 4096)? == [7; 4096], "it has other content");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_lost_node_takes_no_sleeping_volume_along_and_keeps_a_clones_source_awake() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        add_vault(cluster)?;
+        cluster.create_volume("source", MIB)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write(cluster, 0, "v", 0, &[7; 4096])?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
+        let lost: usize = cluster.leader("v")?;
+        cluster.engines[lost].kill()?;
+        // The clone's replica on the lost node is never flattened.
+        wait::until("the clone keeps its source awake", TIMEOUT, || {
+            typed(cluster, "volume clone source twin --no-wait")?;
+            refused(
+                cairn(cluster, "volume sleep source --to vault"),
+                1,
+                &["clones still read"],
+            )
+        })?;
+        let remove: String = format!("cluster remove {}", cluster.engines[lost].config.name);
+        for words in [&remove, "volume wake v"] {
+            wait::until(words, TIMEOUT, || typed(cluster, words))?;
+        }
         let mut client: Client = Client::connect(&cluster.engines[(lost + 1) % 3].nbd_unix(), "v")?;
         ensure!(client.read(0, 4096)? == [7; 4096], "it has other content");
         Ok(())
