@@ -142,7 +142,7 @@ impl Backups {
         let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
-            let sector_size: SectorSize = SectorSize::of_spec(&cairn_backup::settings::of_backup(&manifest.subject));
+            let sector_size: SectorSize = SectorSize::of_spec(&of_backup(&manifest.subject));
             // The caller may have given up.
             let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
             match repository.check_restorable(&id, &manifest) {
