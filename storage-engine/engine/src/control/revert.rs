@@ -104,6 +104,7 @@ async fn admit(
     keeps_target: bool,
 ) -> Result<(), Status> {
     volume_state::admit(engine, catalogue, &volume.name, Operation::Revert).await?;
+    volume_state::check_reserve(catalogue, volume, 1 + usize::from(keeps_target))?;
     let mut after: Catalogue = catalogue.clone();
     for _ in 0..=u8::from(keeps_target) {
         let trial: SnapshotCommand = SnapshotCommand::Create {

@@ -82,11 +82,8 @@ pub(crate) async fn admit<'a>(
         ),
     };
     state.admit(operation, name)?;
-    match operation {
-        Snapshot | Clone => check_reserve(catalogue, volume, 1)?,
-        // One keeps its target, and one the content that it replaces.
-        Revert => check_reserve(catalogue, volume, 2)?,
-        Attach | Share | Export | Change | Sleep | JoinCopy | Round | Delete | DiskExport => {}
+    if matches!(operation, Snapshot | Clone) {
+        check_reserve(catalogue, volume, 1)?;
     }
     Ok(volume)
 }
@@ -137,4 +134,32 @@ pub(crate) async fn admit_snapshots<'a>(
         }
     }
     Ok((admitted, Some(turn)))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::GroupId;
+    use cairn_catalogue::samples::{add_volume, run, sample};
+    use cairn_catalogue::{Command, SnapshotCommand};
+
+    use super::*;
+
+    #[test]
+    fn only_a_member_of_a_copy_has_snapshots_reserved() {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1]);
+        for number in 1..copies::SNAPSHOTS_MAX {
+            let create: SnapshotCommand = SnapshotCommand::Create {
+                group,
+                name: format!("s{number}"),
+                created_unix_s: 0,
+            };
+            run(&mut catalogue, &Command::Snapshot(create)).unwrap();
+        }
+        let mut volume: VolumeRecord = catalogue.volumes.get(&group).unwrap().clone();
+        assert!(check_reserve(&catalogue, &volume, 2).is_ok());
+        volume.policy.labels.insert(COPY.to_owned(), "shop@1".to_owned());
+        assert!(check_reserve(&catalogue, &volume, 1).is_ok());
+        assert!(check_reserve(&catalogue, &volume, 2).is_err());
+    }
 }

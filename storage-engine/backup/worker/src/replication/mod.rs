@@ -117,10 +117,10 @@ impl CopyWorker {
         locked.map_err(|error| Error::Failed(format!("cannot lock {}: {error}", self.lock.display())))
     }
 
-    /// Begins a planned failover, unless it could not be cancelled. See [`Replicator::demote`].
+    /// Begins a planned failover. Without `force`, one that could not be cancelled is refused. See [`Replicator::demote`].
     pub fn demote(&self, force: bool) -> Result<()> {
         let role: Role = self.journal.role()?;
-        if role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
+        if !force && role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
             for volume in &role.settings.volumes {
                 if_found(self.site.check_reserve(volume))?;
             }
