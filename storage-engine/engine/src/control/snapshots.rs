@@ -159,10 +159,9 @@ pub(super) async fn delete(
     let key = (volume.group, record.id);
     let (group, snapshot) = key;
     let is_second_name: bool = record.name != request.name;
-    let is_last_round: bool = catalogue.last_round(group) == Some(record);
     // Workers always bypass the bin.
     if !(request.now || is_second_name || volume.hidden)
-        && is_last_round
+        && catalogue.last_round(group) == Some(record)
         && volume_state::current(engine, &catalogue, volume).await?.access == Access::Fenced
     {
         return Err(Status::failed_precondition(format!(
@@ -172,8 +171,8 @@ pub(super) async fn delete(
     }
     let binned: Option<Binned> =
         bin::stay(engine, &catalogue, volume).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
-    // A member of a copy needs its last round when it is undeleted, so that shares its time in the bin.
-    let binned: Option<Binned> = volume.binned.filter(|_| is_last_round).or(binned);
+    // A member of a copy needs its last complete round when it is undeleted, and that need not be its newest.
+    let binned: Option<Binned> = volume.binned.filter(|_| record.owner() == Owner::Round).or(binned);
     let command: Command = match binned {
         _ if is_second_name => Command::Undo(UndoCommand::SetKept(group, snapshot, false)),
         _ if record.is_kept => Command::Undo(UndoCommand::Disown(group, snapshot)),
