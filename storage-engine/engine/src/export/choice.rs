@@ -368,7 +368,11 @@ impl<'a> Contents<'a> {
                     .is_some_and(|cluster| own.snapshot_id < cluster.next_snapshot)
         };
         let record: Option<&VolumeRecord> = newest.volumes.get(&group);
-        record.is_some_and(|record| holds_own_writes(&record.policy.labels))
+        // Without a round to compare, the replica may lag behind a release.
+        let is_comparable = |record: &&VolumeRecord| round.is_some() || record.policy.protection.rewrite.is_none();
+        record
+            .filter(is_comparable)
+            .is_some_and(|record| holds_own_writes(&record.policy.labels))
             && newest.last_round(group).map(|last| last.id) == round.map(|own| own.snapshot_id)
             && volume.snapshots.iter().all(is_known)
     }
