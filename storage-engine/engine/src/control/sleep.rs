@@ -8,6 +8,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_api::state::Operation;
+use cairn_catalogue::SnapshotPhase;
 use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
@@ -38,7 +39,8 @@ async fn order(
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
     volume_state::of(catalogue, volume, &seen).admit(Operation::Sleep, &volume.name)?;
     // The catalogue would blame their snapshots, which no user can see or delete.
-    let is_for_clones = |own: &SnapshotRecord| own.hidden && own.binned.is_none();
+    let is_for_clones =
+        |own: &SnapshotRecord| own.hidden && own.binned.is_none() && own.phase != SnapshotPhase::Deleting;
     if catalogue.snapshots_of(volume.group).any(is_for_clones) {
         return Err(Status::failed_precondition(text(
             "clones still read from it: wait until they are flattened",
