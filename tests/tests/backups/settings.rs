@@ -166,7 +166,7 @@ fn a_tenants_default_limit_does_not_become_a_volumes_own() -> Result<()> {
         typed(east.cluster, "tenant set shop --default-iops 500")?;
         typed(west.cluster, "tenant set shop --default-iops 700")?;
         typed(east.cluster, "volume set data --tenant shop")?;
-        typed(east.cluster, "volume set wal --tenant shop --iops 900")?;
+        typed(east.cluster, "volume set wal --tenant shop --iops 800")?;
         typed(east.cluster, "volume clone data same")?;
         typed(east.cluster, "volume clone data other --tenant lab")?;
         json(east.cluster, "create data --to s3 --name one")?;
@@ -180,7 +180,8 @@ fn a_tenants_default_limit_does_not_become_a_volumes_own() -> Result<()> {
         for (site, name, limit) in [
             (&west, "restored", 800),
             (&west, "data", 800),
-            (&west, "wal", 900),
+            (&west, "wal", 800),
+            (&east, "wal", 800),
             (&east, "data", 500),
         ] {
             ensure!(

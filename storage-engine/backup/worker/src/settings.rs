@@ -20,21 +20,31 @@ const KEY: &str = "cairn.storage/settings";
 struct Note {
     cluster: String,
     settings: BTreeMap<String, String>,
+    /// The limits that it had from its tenant's defaults, and that `settings` therefore lacks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    defaults: BTreeMap<String, String>,
     /// Whether the volume had the label [`COPY_CONFIGURED`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_configured: bool,
 }
 
+fn parse(notes: &BTreeMap<String, String>) -> Option<Note> {
+    serde_json::from_str(notes.get(KEY)?).ok()
+}
+
 /// The cluster whose volume had the settings among these notes, and all of them.
 pub(crate) fn read(notes: &BTreeMap<String, String>) -> Option<(String, VolumeSpec)> {
-    let note: Note = serde_json::from_str(notes.get(KEY)?).ok()?;
-    Some((note.cluster, VolumeSpec::read_known(note.settings)))
+    parse(notes).map(|note| (note.cluster, VolumeSpec::read_known(note.settings)))
+}
+
+/// The limits that the volume of these notes had from its tenant.
+pub(crate) fn defaults(notes: &BTreeMap<String, String>) -> VolumeSpec {
+    VolumeSpec::read_known(parse(notes).into_iter().flat_map(|note| note.defaults))
 }
 
 /// Whether these notes are of a volume that has had all of its primary's settings.
 pub(crate) fn is_configured(notes: &BTreeMap<String, String>) -> bool {
-    let note: Option<Note> = notes.get(KEY).and_then(|text| serde_json::from_str(text).ok());
-    note.is_some_and(|note| note.is_configured)
+    parse(notes).is_some_and(|note| note.is_configured)
 }
 
 /// The settings that a backup's volume had, as far as they were stored. Its size is that of the backup's id.
@@ -64,9 +74,11 @@ impl Cluster {
 
     /// The key and value of the note with a volume's settings.
     pub(crate) fn note_settings(&self, volume: &api::Volume) -> Result<(String, String)> {
+        let own: VolumeSpec = self.own_settings(volume)?;
         let note: Note = Note {
             cluster: self.id().to_owned(),
-            settings: self.own_settings(volume)?.texts().collect(),
+            settings: own.texts().collect(),
+            defaults: VolumeSpec::from(volume).changes_from(&own).texts().collect(),
             is_configured: volume.labels.contains_key(COPY_CONFIGURED),
         };
         Ok((KEY.to_owned(), serde_json::json!(note).to_string()))

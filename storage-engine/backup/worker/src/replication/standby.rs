@@ -89,10 +89,12 @@ pub(super) fn configure(
         .as_ref()
         .map(|earlier| placement.changes_from(earlier).changes_from(&present))
         .unwrap_or_default();
-    // A limit that equals the default of this cluster's tenant is both that limit and none.
+    // A limit that equals a tenant's default may be the volume's own, or none. So it stays if it matches either way, in either cluster.
+    let defaults: VolumeSpec = settings::defaults(&shape.notes);
     let all: VolumeSpec = wanted
         .changes_from(&present)
-        .changes_from(&cluster.own_settings(&volume)?);
+        .changes_from(&cluster.own_settings(&volume)?)
+        .only(|setting| (setting.get)(&defaults).is_none_or(|value| Some(value) != (setting.get)(&present)));
     let change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
         all.clone()
     } else {
