@@ -285,6 +285,8 @@ fn a_lost_node_takes_no_sleeping_volume_along_and_keeps_a_clones_source_awake() 
         typed(cluster, "volume create v --size 1MiB --replicas 1")?;
         write(cluster, 0, "v", 0, &[7; 4096])?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
+        refused(cairn(cluster, "backup create v --to vault"), 1, &["asleep"])?;
+        ensure!(!cluster.volume("v")?["labels"].to_string().contains("failed-"));
         let lost: usize = cluster.leader("v")?;
         cluster.engines[lost].kill()?;
         // The clone's replica on the lost node is never flattened.

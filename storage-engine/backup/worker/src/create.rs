@@ -261,15 +261,15 @@ impl Cluster {
 
     /// Makes the snapshot for one volume's backup, unless it is there. For who never uses a name twice, and has to answer before the copy.
     pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
-        repository.check_writable()?;
-        self.admit_backup(repository, volume, backup)?;
-        Ok(self
-            .cut(
-                &[self.source(volume)?.name],
-                &name_for(repository, backup),
-                api::Freeze::Unspecified,
-            )?
-            .remove(0))
+        let cut = || {
+            repository.check_writable()?;
+            self.admit_backup(repository, volume, backup)?;
+            let name: String = name_for(repository, backup);
+            Ok(self
+                .cut(&[self.source(volume)?.name], &name, api::Freeze::Unspecified)?
+                .remove(0))
+        };
+        cut().inspect_err(|error| self.report_unprepared(repository, &[volume.to_owned()], error))
     }
 
     /// Backs up a snapshot that was made for an order.

@@ -50,12 +50,14 @@ impl Cluster {
             | Error::Unavailable(_)
             | Error::Refused(..)
             | Error::Failed(_) => {
-                self.report_without_snapshot(repository.key(), volumes);
+                // A sleeping volume cannot have changed since its backup.
+                let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
+                self.report_without_snapshot(repository.key(), volumes.iter().filter(is_awake));
             }
         }
     }
 
-    fn report_without_snapshot(&self, key: &RepositoryKey, volumes: &[String]) {
+    fn report_without_snapshot<'a>(&self, key: &RepositoryKey, volumes: impl IntoIterator<Item = &'a String>) {
         let label: String = format!("{LABELS}target-{:.8}", key.id().to_string());
         if self.takes_reports() {
             for volume in volumes {
