@@ -40,6 +40,15 @@ impl Observation {
             unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
             ..Self::default()
         };
+        let has_all_calls: bool = seen.cluster.engine_without(Feature::Tenancy).is_none();
+        // An engine has only a second for that.
+        if has_all_calls && seen.lacks_activity() {
+            let mut late: Vec<api::EngineActivity> = self::activity(engines, api::GetActivityRequest::default())
+                .await
+                .engines;
+            late.retain(|engine| !seen.has_activity(&engine.node));
+            seen.engines.extend(late);
+        }
         seen.engines.sort_by(|one, other| one.node.cmp(&other.node));
         // Without one, each engine would look for a leader for seconds.
         if !seen.cluster.meta_leader.is_empty() {
@@ -52,11 +61,22 @@ impl Observation {
                 engines.glance(async |client| client.get_health(api::GetHealthRequest { without_leader: true }).await),
                 engines.glance(async move |client| client.list_tenants(request.clone()).await),
             );
-            seen.is_partial = (health.is_none() || tenants.is_none() || seen.engines.is_empty())
-                && seen.cluster.engine_without(Feature::Tenancy).is_none();
+            seen.is_partial = has_all_calls && (health.is_none() || tenants.is_none() || seen.lacks_activity());
             seen.health = health.map(Response::into_inner).unwrap_or_default();
             seen.tenants = tenants.map(Response::into_inner).unwrap_or_default().tenants;
         }
         seen
+    }
+
+    fn has_activity(&self, node: &str) -> bool {
+        self.engines.iter().any(|engine| engine.node == node)
+    }
+
+    /// Whether an engine has answered for the cluster's status, but not with its measurements.
+    pub(super) fn lacks_activity(&self) -> bool {
+        let answering = self.cluster.nodes.iter().filter(|node| node.reachable && !node.gone);
+        answering
+            .flat_map(|node| &node.spec)
+            .any(|spec| !self.has_activity(&spec.name))
     }
 }

@@ -265,3 +265,14 @@ fn without_a_report_the_fence_tells_the_role() {
     label(&mut seen, COPY_LEASE, "30,1");
     assert_eq!(role(&seen), Some(CopyRole::Primary));
 }
+
+#[test]
+fn only_a_reachable_engine_is_expected_to_have_measurements() {
+    let mut seen: Observation = healthy();
+    seen.cluster.nodes[0].spec.get_or_insert_default().name = "a".to_owned();
+    assert!(!seen.lacks_activity());
+    seen.engines.clear();
+    assert!(seen.lacks_activity());
+    seen.cluster.nodes[0].reachable = false;
+    assert!(!seen.lacks_activity());
+}
