@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, rot, s3, wait};
+use cairn_tests::{Cluster, Tool, rot, s3, wait};
 use serde_json::Value;
 
-use crate::fleet::{Release, TIMEOUT, await_healthy, cairn, json, with_cluster};
+use crate::fleet::{Release, TIMEOUT, await_healthy, cairn, install, json, with_cluster};
 use crate::inventory::Inventory;
 
 /// Commands that only read. Each must work as a table and as JSON.
@@ -104,13 +104,7 @@ fn the_new_command_gives_old_engines_every_setting() -> Result<()> {
 fn a_copy_fails_over_between_the_releases_and_the_new_side_keeps_its_settings() -> Result<()> {
     with_cluster(Release::New, |new| {
         with_cluster(Release::Old, |old| {
-            let target: String = format!(
-                "backup target add vault dir {0}/vault --recovery-key-file {0}/key",
-                new.dir().display()
-            );
-            [&*new, &*old]
-                .iter()
-                .try_for_each(|site| cairn(site, &target).map(drop))?;
+            share_vault([new, old])?;
             cairn(new, "volume create v --size 1Mi --bin 30d --tenant shop")?;
             cairn(new, "copy create vault/shop v")?;
             for (number, (from, to)) in (1..).zip([(&*new, &*old), (&*old, &*new)]) {
@@ -128,6 +122,47 @@ fn a_copy_fails_over_between_the_releases_and_the_new_side_keeps_its_settings() 
             Ok(())
         })
     })
+}
+
+#[test]
+fn a_round_that_changes_several_settings_does_not_end_the_standbys_rollback() -> Result<()> {
+    with_cluster(Release::New, |primary| {
+        with_cluster(Release::New, |standby| {
+            share_vault([primary, standby])?;
+            cairn(primary, "volume create v --size 1Mi")?;
+            cairn(primary, "copy create vault/shop v")?;
+            for site in [&*primary, &*standby] {
+                cairn(site, "copy run vault/shop --once")?;
+            }
+            cairn(
+                primary,
+                "volume set v --bin 30d --tenant shop --iops 500 --label team=red",
+            )?;
+            cairn(primary, "copy run vault/shop --once")?;
+            // The engine misses the round, and so has to read its commands as the previous release.
+            let round: Tool = s3::as_user(standby.cairn(), standby.dir())
+                .args("--timeout 100s copy run vault/shop --once".split(' '))
+                .timeout(TIMEOUT);
+            install(standby, 2, Release::Old, || round.ok().map(drop))?;
+            // It creates this replica only after it has applied them.
+            cairn(standby, "volume create later --size 1Mi")?;
+            await_healthy(standby)?;
+            let volume: Value = standby.volume("v")?;
+            ensure!(
+                volume["bin_s"] == 30 * 86_400 && volume["limits"]["iops"] == 500,
+                "{volume}"
+            );
+            Ok(())
+        })
+    })
+}
+
+fn share_vault(sites: [&Cluster; 2]) -> Result<()> {
+    let target: String = format!(
+        "backup target add vault dir {0}/vault --recovery-key-file {0}/key",
+        sites[0].dir().display()
+    );
+    sites.iter().try_for_each(|site| cairn(site, &target).map(drop))
 }
 
 fn exercise(command: Release, engines: Release) -> Result<()> {
