@@ -133,6 +133,20 @@ operations! {
     Delete "be deleted",
     /// Reading its present content from a disk, without an engine.
     DiskExport "be read from a disk",
+    /// Its return from the bin.
+    Undelete "be undeleted",
+    /// Wrapping its data key with another master key.
+    Rewrap "be rewrapped",
+    /// Replacing its lost blocks from a backup.
+    Repair "be repaired",
+    /// A forced quorum of one replica.
+    Salvage "be salvaged",
+    /// The first half of a planned failover, on the primary.
+    Demote "be demoted",
+    /// Making its cluster the primary of its copy.
+    Promote "be promoted",
+    /// Leaving its copy without the bucket.
+    Release "be released",
 }
 
 /// What a state says to an operation, from the most to the least permissive.

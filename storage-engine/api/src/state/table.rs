@@ -25,54 +25,54 @@ macro_rules! table {
 }
 
 table! {
-    //                 Attach Share  Export Change Snap   Clone  Revert Sleep  Join   Round  Delete Disk
+    //                 Attach Share  Export Change Snap   Clone  Revert Sleep  Join   Round  Delete Disk   Undel  Rewrap Repair Salv   Demote Promot Release
     Life {
-        Creating      [Yes    Yes    Yes    Yes    Yes    Yes    Yes    No     Yes    Yes    Yes    Yes]
+        Creating      [Yes    Yes    Yes    Yes    Yes    Yes    Yes    No     Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "being created" "wait for that"
-        Live          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
+        Live          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "live" ""
-        Retained      [No     No     No     No     No     No     No     No     No     No     No     Yes]
+        Retained      [No     No     No     No     No     No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    No     No     No]
             "deleted" "run `cairn volume undelete VOLUME` while it is in the bin"
-        Deleting      [No     No     No     No     No     No     No     No     No     No     Yes    Yes]
+        Deleting      [No     No     No     No     No     No     No     No     No     No     Yes    Yes    No     No     No     No     No     Wait   No]
             "being deleted" "its name is free once that has ended"
     }
     Content {
-        Complete      [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
+        Complete      [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "complete" ""
-        Flattening    [Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes    Yes]
+        Flattening    [Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "still being flattened" "wait for that"
-        Asleep        [Wake   Wake   Wake   Yes    No     No     No     No     No     No     Yes    Yes]
+        Asleep        [Wake   Wake   Wake   Yes    No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes]
             "asleep in a backup" "use it, or run `cairn volume wake VOLUME`"
-        Waking        [Yes    Yes    Yes    Yes    No     No     No     No     No     No     Yes    Yes]
+        Waking        [Yes    Yes    Yes    Yes    No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes]
             "waking up, and still being restored" "run `cairn volume wake VOLUME` to complete that"
-        Restoring     [Yes    Yes    Yes    Yes    No     No     No     No     No     No     Yes    Yes]
+        Restoring     [Yes    Yes    Yes    Yes    No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes]
             "being restored from a backup" "wait for that, or ask for the same restore again if it was interrupted"
-        Reverting     [No     No     No     Yes    Yes    Yes    No     No     Yes    Yes    Force  No]
+        Reverting     [No     No     No     Yes    Yes    Yes    No     No     Yes    Yes    Force  No     Yes    Yes    Yes    Yes    No     No     Yes]
             "in the middle of a revert" "wait for that, or run `cairn volume revert VOLUME --cancel`"
-        ApplyingRound [No     No     No     Yes    Wait   Wait   No     No     No     Yes    Force  No]
+        ApplyingRound [No     No     No     Yes    Wait   Wait   No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
             "in the middle of a round of its copy"
             "let `cairn copy run` complete that, or go back to the last complete round with `cairn copy release VOLUME`"
-        WithoutRound  [No     No     No     Yes    Wait   Yes    No     No     No     Yes    Force  No]
+        WithoutRound  [No     No     No     Yes    Wait   Yes    No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
             "without a complete round of its copy" "let `cairn copy run` apply one"
     }
     Role {
-        None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
+        None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "in no copy" ""
-        Primary       [Yes    Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes]
+        Primary       [Yes    Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "part of a copy" "remove it from that with `cairn copy set`, or run `cairn copy release VOLUME`"
-        Standby       [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes]
+        Standby       [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "fenced by its copy" "run `cairn copy promote`, or `cairn copy release VOLUME`"
     }
     Access {
-        Free          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
+        Free          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "detached" ""
-        Exclusive     [Idle   Idle   Idle   Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes]
+        Exclusive     [Idle   Idle   Idle   Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes    Yes    Yes    Yes    Yes    Idle   Yes    Yes]
             "attached" "disconnect its client, or run `cairn volume detach VOLUME`"
-        Shared        [Idle   Yes    Idle   Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes]
+        Shared        [Idle   Yes    Idle   Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes    Yes    Yes    Yes    Yes    Idle   Yes    Yes]
             "shared" "detach its clients with `cairn volume detach VOLUME --client NAME`"
-        Exported      [Idle   Idle   Yes    Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes]
+        Exported      [Idle   Idle   Yes    Yes    Yes    Yes    Idle   No     Yes    Yes    Idle   Yes    Yes    Yes    Yes    Yes    Idle   Yes    Yes]
             "exported over iSCSI" "run `cairn volume unexport VOLUME`"
-        Fenced        [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes]
+        Fenced        [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "fenced, after leaving its copy or while falling asleep"
             "retry in a minute, or run `cairn copy release VOLUME`"
     }

@@ -40,25 +40,31 @@ fn every_state_that_restricts_anything_has_an_exit() {
     }
 }
 
-#[test]
-fn the_manual_has_the_table() {
-    let names: Vec<String> = Operation::ALL
-        .iter()
-        .map(|operation| format!("{operation:?}"))
-        .collect();
+/// The states that restrict any of these operations.
+fn table_of(operations: &[Operation]) -> String {
+    let names: Vec<String> = operations.iter().map(|operation| format!("{operation:?}")).collect();
     let mut table: String = format!(
         "| the volume is | {} |\n|{}\n",
         names.join(" | "),
         "---|".repeat(names.len() + 1)
     );
-    let mut exits: String = "\n| the volume is | to end that |\n|---|---|\n".to_owned();
+    for row in ROWS {
+        let verdicts = operations.iter().map(|operation| row.verdicts[*operation as usize]);
+        if verdicts.clone().any(|verdict| verdict != Verdict::Yes) {
+            let cells: Vec<String> = verdicts.map(|verdict| format!("{verdict:?}").to_lowercase()).collect();
+            writeln!(table, "| {} | {} |", row.what, cells.join(" | ")).unwrap();
+        }
+    }
+    table
+}
+
+#[test]
+fn the_manual_has_the_table() {
+    let (everyday, recovery): (&[Operation], &[Operation]) = Operation::ALL.split_at(Operation::DiskExport as usize);
+    let mut exits: String = "| the volume is | to end that |\n|---|---|\n".to_owned();
     for row in ROWS.iter().filter(|row| !row.exit.is_empty()) {
-        let cells: String = row
-            .verdicts
-            .map(|verdict| format!("{verdict:?}").to_lowercase())
-            .join(" | ");
-        writeln!(table, "| {} | {cells} |", row.what).unwrap();
         writeln!(exits, "| {} | {} |", row.what, row.exit).unwrap();
     }
-    crate::reference_pages::require_table("volume-states.md", &(table + &exits));
+    let tables: [String; 3] = [table_of(everyday), table_of(recovery), exits];
+    crate::reference_pages::require_table("volume-states.md", &tables.join("\n"));
 }

@@ -80,11 +80,14 @@ pub(super) async fn undelete(
     request: api::UndeleteRequest,
 ) -> Result<api::UndeleteReply, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(request.volume_id));
+    if let Some(volume) = found {
+        // To its callers, a volume that was purged is gone.
+        let admitted: Result<(), Status> = volume_state::check(engine, &catalogue, volume, Operation::Undelete).await;
+        admitted.map_err(|status| Status::not_found(status.message()))?;
+    }
     // The deletion has ended an export or a shared attachment only in the catalogue. Without a quorum, the next attachment does this.
-    if let Some(volume) = catalogue
-        .volumes
-        .get(&GroupId(request.volume_id))
-        .filter(|own| own.binned.is_some())
+    if let Some(volume) = found.filter(|own| own.binned.is_some())
         && let Err(status) = sharing::require_unshared(engine, volume).await
     {
         tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
@@ -92,7 +95,7 @@ pub(super) async fn undelete(
     let item: Item = item(request.volume_id, request.snapshot_id);
     let command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
     // A copy knows its members by name, and would take a renamed one for another member.
-    if let Some(volume) = catalogue.volumes.get(&item.group)
+    if let Some(volume) = found
         && item.snapshot.is_none()
         && volume.name != request.name
         && let Some(copy) = volume.policy.labels.get(COPY)

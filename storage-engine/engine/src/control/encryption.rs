@@ -8,6 +8,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::reason::Reason;
+use cairn_api::state::Operation;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::{Catalogue, Command, ServiceKind, VolumeRecord, WrappedKey};
 use cairn_crypto::Owner;
@@ -15,7 +16,7 @@ use tonic::Status;
 
 use crate::keys::{KeyError, Rewrapped, is_key_name};
 use crate::peers::feature_gates;
-use crate::peers::{convert, lookup, route};
+use crate::peers::{convert, lookup, route, volume_state};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -116,6 +117,7 @@ pub(super) async fn rewrap(
         .values()
         .find(|own| is_kept(&catalogue, own) && kept_name(&catalogue, own) == request.name);
     let volume: &VolumeRecord = kept.map_or_else(|| lookup::volume(&catalogue, &request.name), Ok)?;
+    volume_state::check(engine, &catalogue, volume, Operation::Rewrap).await?;
     let Some(key) = &volume.encryption else {
         let text = format!("volume '{}' is not encrypted: there is nothing to rewrap", request.name);
         return Err(Status::failed_precondition(text));

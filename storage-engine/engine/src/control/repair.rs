@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::state::Operation;
 use cairn_api::units::BLOCK_SIZE;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{CommandReply, Member, RepairStep, Supplied};
@@ -16,7 +17,7 @@ use tonic::Status;
 
 use super::restore;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route};
+use crate::peers::{lookup, route, volume_state};
 use crate::reconcile::repairs;
 use crate::state::Engine;
 
@@ -38,6 +39,7 @@ pub(super) async fn repair(
     let catalogue: Arc<Catalogue> =
         route::catalogue_with(engine, |known| known.volume_or_kept(&request.name).is_some()).await?;
     let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.name)?;
+    volume_state::check(engine, &catalogue, volume, Operation::Repair).await?;
     if request.replica_id != 0 {
         let mut members = volume.members_and_coming();
         let member: Member = members

@@ -10,6 +10,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::state::Operation;
 use cairn_api::units::{ByteSize, counted};
 use cairn_catalogue::{
     Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
@@ -22,7 +23,7 @@ use super::salvaged_copy;
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, feature_gates, lookup, route};
+use crate::peers::{convert, feature_gates, lookup, route, volume_state};
 use crate::state::Engine;
 
 /// How long the survivor's disk, or the new meta group, may take.
@@ -35,6 +36,7 @@ pub(super) async fn volume(
 ) -> Result<api::SalvageReply, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.name)?;
+    volume_state::check(engine, &catalogue, volume, Operation::Salvage).await?;
     let from: Option<NodeId> = match request.from_node.as_str() {
         "" => None,
         name => Some(lookup::node(&catalogue, name)?.id),

@@ -60,32 +60,45 @@ pub(crate) fn of(catalogue: &Catalogue, volume: &VolumeRecord, seen: &Survey) ->
     state
 }
 
-/// The volume of this name, if it admits the operation. Its leader is asked only where that can change the result.
+/// The volume of this name, if it admits the operation.
 pub(crate) async fn admit<'a>(
     engine: &Arc<Engine>,
     catalogue: &'a Catalogue,
     name: &str,
     operation: Operation,
 ) -> Result<&'a VolumeRecord, Status> {
-    use Operation::{
-        Attach, Change, Clone, Delete, DiskExport, Export, JoinCopy, Revert, Round, Share, Sleep, Snapshot,
-    };
     let volume: &VolumeRecord = lookup::volume(catalogue, name)?;
+    check(engine, catalogue, volume, operation).await.map(|()| volume)
+}
+
+/// The same for a volume that may be deleted. Its leader is asked only where that can change the result.
+pub(crate) async fn check(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    operation: Operation,
+) -> Result<(), Status> {
+    use Operation::{
+        Attach, Change, Clone, Delete, Demote, DiskExport, Export, JoinCopy, Promote, Release, Repair, Revert, Rewrap,
+        Round, Salvage, Share, Sleep, Snapshot, Undelete,
+    };
     let state: State = match operation {
         Snapshot | Clone if rewriting(catalogue, volume).is_some() => current(engine, catalogue, volume).await?,
         // The volume's log refuses an attachment under a fence or a revert.
-        Attach | Share | Snapshot | Clone | Change | Round => of(catalogue, volume, &Survey::default()),
-        Export | Revert | Sleep | JoinCopy | Delete | DiskExport => of(
+        Attach | Share | Snapshot | Clone | Change | Round | Undelete | Rewrap | Repair | Salvage | Release => {
+            of(catalogue, volume, &Survey::default())
+        }
+        Export | Revert | Sleep | JoinCopy | Delete | DiskExport | Demote | Promote => of(
             catalogue,
             volume,
             &survey::survey(engine, catalogue, Some(volume)).await,
         ),
     };
-    state.admit(operation, name)?;
+    state.admit(operation, &volume.name)?;
     if matches!(operation, Snapshot | Clone) {
         check_reserve(catalogue, volume, 1)?;
     }
-    Ok(volume)
+    Ok(())
 }
 
 /// Refuses `more` snapshots if they would take the places that are reserved for a copy.

@@ -109,7 +109,8 @@ impl Replicator<'_> {
         self.journal.confirm(role).map(|()| tokens)
     }
 
-    pub(super) fn require_member(self, volume: &str) -> Result<()> {
+    /// Fails if the volume was deleted or released.
+    pub fn require_member(self, volume: &str) -> Result<()> {
         if self.site.state(volume)? == VolumeState::Outside {
             return Err(Error::NotFound(format!(
                 "volume '{volume}' was deleted or released: choose the volumes of copy '{}' again with `cairn copy set`",

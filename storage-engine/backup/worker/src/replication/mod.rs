@@ -15,6 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_api::state::Operation;
 pub use cairn_backup_core::replication::{
     Journal, Member, Phase, Promotion, Replicator, Role, Rollback, Round, Settings, VolumeState, is_for_copy,
 };
@@ -26,7 +27,7 @@ pub use site::MANIFEST_NOTE;
 pub use standby::Placement;
 pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
 
-use crate::cluster::{Cluster, if_found};
+use crate::cluster::Cluster;
 use crate::target::{IDLE_MAX, Target, collect};
 
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
@@ -36,14 +37,19 @@ const COLLECTION_PAUSE: Duration = Duration::from_secs(3600);
 
 /// Takes volumes out of whichever copy they are in. See [`cairn_backup_core::replication::release`].
 pub fn release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
-    volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
-    cairn_backup_core::replication::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+    cairn_backup_core::replication::release(&site_for_release(cluster, volumes)?, volumes)
 }
 
 /// What [`release`] would undo.
 pub fn preview_release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<Rollback>> {
-    volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
-    cairn_backup_core::replication::preview_release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+    cairn_backup_core::replication::preview_release(&site_for_release(cluster, volumes)?, volumes)
+}
+
+fn site_for_release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<ClusterSite> {
+    for volume in volumes {
+        site::admit(&cluster.volume(volume)?, Operation::Release)?;
+    }
+    Ok(ClusterSite::new(cluster, None, Placement::default()))
 }
 
 /// The snapshots of a volume that keep writes which a copy has undone, as `VOLUME@SNAPSHOT`.
@@ -117,15 +123,33 @@ impl CopyWorker {
         locked.map_err(|error| Error::Failed(format!("cannot lock {}: {error}", self.lock.display())))
     }
 
-    /// Begins a planned failover. Without `force`, one that could not be cancelled is refused. See [`Replicator::demote`].
+    /// Begins a planned failover, unless its last round could not be sent. Without `force`, one that could not be cancelled is refused,
+    /// too. See [`Replicator::demote`].
     pub fn demote(&self, force: bool) -> Result<()> {
         let role: Role = self.journal.role()?;
-        if !force && role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
+        if role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
             for volume in &role.settings.volumes {
-                if_found(self.site.check_reserve(volume))?;
+                self.replicator().require_member(volume)?;
+                site::admit(&self.cluster.volume(volume)?, Operation::Demote)?;
+                if !force {
+                    self.site.check_reserve(volume)?;
+                }
             }
         }
         self.replicator().demote(force)
+    }
+
+    /// See [`Replicator::prepare_promotion`]. Every state admits a promotion that only cancels or repeats this cluster's last request.
+    pub fn prepare_promotion(&self, force: bool) -> Result<Option<Promotion>> {
+        let role: Role = self.journal.role()?;
+        if matches!(role.phase_of(self.cluster.id()), None | Some(Phase::Demoted)) {
+            for volume in &role.settings.volumes {
+                let admit = |member| site::admit(&member, Operation::Promote);
+                self.cluster
+                    .persist(|| self.site.member(volume)?.map_or(Ok(()), admit))?;
+            }
+        }
+        self.replicator().prepare_promotion(force)
     }
 
     /// The copy's state.

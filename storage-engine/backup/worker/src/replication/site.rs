@@ -9,7 +9,7 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
-use cairn_api::state::{Access, Operation, State};
+use cairn_api::state::{Access, Operation, State, Verdict};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::format::{Id, Lost};
 use cairn_backup_core::replication::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
@@ -58,6 +58,11 @@ impl ClusterSite {
         volume.labels.get(COPY) == self.copy.as_ref() && !volume.labels.contains_key(COPY_LEFT)
     }
 
+    /// The volume of this name, if it is in the copy.
+    pub(super) fn member(&self, name: &str) -> Result<Option<api::Volume>> {
+        Ok(if_found(self.cluster.volume(name))?.filter(|found| self.is_member(found)))
+    }
+
     /// With its leader's word on who has it.
     fn served(&self, name: &str) -> Result<api::Volume> {
         self.cluster.persist(|| {
@@ -77,7 +82,7 @@ impl ClusterSite {
     }
 
     /// Engines of an earlier release would not keep the fence.
-    fn admit(&self, volume: &str, mut update: Labels) -> Result<()> {
+    fn label_as_member(&self, volume: &str, mut update: Labels) -> Result<()> {
         if let Some(engine) = self.cluster.engine_without(Feature::Copies)? {
             return Err(Error::Failed(format!(
                 "cannot copy volume '{volume}': engine '{engine}' is of an earlier release: upgrade it first"
@@ -118,6 +123,15 @@ impl ClusterSite {
                 .then_some(())
                 .ok_or_else(|| Error::Unavailable(format!("{doing}: it is not served at its new size yet")))
         })
+    }
+}
+
+/// Refuses an operation that the volume's state does not admit.
+pub(super) fn admit(volume: &api::Volume, operation: Operation) -> Result<()> {
+    match State::from(volume).admit(operation, &volume.name) {
+        Ok(_) => Ok(()),
+        Err(refusal) if refusal.verdict == Verdict::Wait => Err(Error::Unavailable(refusal.message)),
+        Err(refusal) => Err(Error::Conflict(refusal.message)),
     }
 }
 
@@ -219,15 +233,13 @@ impl Site for ClusterSite {
             .collect::<Result<_>>()?;
         new.retain(|volume| !self.is_member(volume));
         for volume in &new {
-            State::from(volume)
-                .admit(Operation::JoinCopy, &volume.name)
-                .map_err(|refusal| Error::Conflict(refusal.message))?;
+            admit(volume, Operation::JoinCopy)?;
             self.check_reserve(&volume.name)?;
         }
         new.into_iter().try_for_each(|volume| {
             let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
             update.extend([COPY_LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
-            self.admit(&volume.name, update)?;
+            self.label_as_member(&volume.name, update)?;
             // Only from now on does its label keep it awake.
             self.cluster
                 .volume(&volume.name)?
@@ -265,7 +277,7 @@ impl Site for ClusterSite {
                 .copy
                 .as_ref()
                 .and_then(|copy| marks::adding(&Labels::new(), copy, &empty));
-            self.admit(volume, update.unwrap_or_default())?;
+            self.label_as_member(volume, update.unwrap_or_default())?;
             self.fence(volume, false)?;
         }
         self.expand(volume, size_bytes)
@@ -333,7 +345,7 @@ impl Site for ClusterSite {
 
     fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
         let deadline: Instant = Instant::now() + RENEWAL_TIME_MAX;
-        let member: Option<api::Volume> = if_found(self.cluster.volume(volume))?.filter(|found| self.is_member(found));
+        let member: Option<api::Volume> = self.member(volume)?;
         if member.is_none_or(|found| seconds == 0 && !found.labels.contains_key(COPY_LEASE)) {
             return Ok(());
         }
