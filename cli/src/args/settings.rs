@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 
 use cairn_api::labels::OWN_PREFIX;
-use cairn_api::spec::{Mutability, SETTINGS, Setting, Storage, VolumeSpec};
+use cairn_api::spec::{Mutability, SETTINGS, Setting, VolumeSpec};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 const LABEL: &str = "label";
@@ -109,7 +109,7 @@ pub struct SettingFlags<S>(pub VolumeSpec, PhantomData<S>);
 fn offered<S: Scope>() -> impl Iterator<Item = &'static Setting> {
     SETTINGS
         .iter()
-        .filter(|setting| setting.storage == Storage::Record && S::offers(setting))
+        .filter(|setting| setting.has_flag() && S::offers(setting))
 }
 
 fn help(setting: &Setting) -> &'static str {

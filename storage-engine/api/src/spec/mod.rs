@@ -41,9 +41,10 @@ pub enum Inheritance {
 /// Where the catalogue keeps a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Storage {
-    /// In a field of the volume's record, because engines act on it.
+    /// In a field of the volume's record, which released commands of the catalogue write.
     Record,
-    /// As the label `cairn.storage/NAME`, which every release keeps. Only the CSI driver acts on it, so it has no flag.
+    /// As the label `cairn.storage/NAME`, which every release keeps. New settings are stored so. Programs read it typed, through
+    /// [`VolumeSpec::from_labels`].
     Label,
 }
 
@@ -54,6 +55,8 @@ pub enum Parameter {
     Absent,
     /// It is read when the volume is created.
     Immutable(&'static str),
+    /// The same, and the setting has no flag, because only the CSI driver acts on it.
+    ClassOnly(&'static str),
     /// A VolumeAttributesClass can change it.
     Mutable(&'static str),
 }
@@ -63,7 +66,7 @@ impl Parameter {
     pub const fn name(self) -> Option<&'static str> {
         match self {
             Self::Absent => None,
-            Self::Immutable(name) | Self::Mutable(name) => Some(name),
+            Self::Immutable(name) | Self::ClassOnly(name) | Self::Mutable(name) => Some(name),
         }
     }
 }
@@ -97,6 +100,16 @@ pub struct Setting {
 }
 
 impl Setting {
+    /// Whether commands have a flag for it.
+    pub const fn has_flag(&self) -> bool {
+        !matches!(self.parameter, Parameter::ClassOnly(_))
+    }
+
+    /// Whether it is independent of where and how the volume's blocks are stored, so that one command of the catalogue can set it.
+    pub const fn is_metadata(&self) -> bool {
+        matches!(self.mutability, Mutability::InPlace) || matches!(self.storage, Storage::Label)
+    }
+
     /// The key of its label, if it is kept as one.
     pub fn label(&self) -> Option<String> {
         (self.storage == Storage::Label).then(|| format!("{OWN_PREFIX}{}", self.name))
@@ -198,6 +211,16 @@ impl VolumeSpec {
         }
         self.labels = base.labels.clone().into_iter().chain(self.labels).collect();
         self
+    }
+
+    /// With no limit where it has a tenant's default. That belongs to the quota, and changes with it.
+    #[must_use]
+    pub fn without_default_limits(self, iops: u64, bytes_per_s: u64) -> Self {
+        Self {
+            iops: self.iops.map(|own| own.filter(|own| *own != iops)),
+            bandwidth: self.bandwidth.map(|own| own.filter(|own| *own != bytes_per_s)),
+            ..self
+        }
     }
 
     /// What it names, and `present` has otherwise.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Inheritance::{Always, Placement};
 use super::Mutability::{By, Fixed, InPlace};
-use super::Parameter::{Absent, Immutable, Mutable};
+use super::Parameter::{Absent, ClassOnly, Immutable, Mutable};
 use super::Setting;
 use super::Storage::{Label, Record};
 use super::syntax::{
@@ -72,11 +72,11 @@ settings! {
     /// Burst credit that an idle volume can accumulate, as a time at its limits: 0s to 60s.
     burst_ms: Burst = "burst", Some("100ms"), InPlace, Always, Record, Absent;
     /// IOPS for each GiB of the volume, such as 50; the lower limit counts where `iops` is set, too.
-    iops_per_gib: Rate = "iops-per-gib", Some("none"), InPlace, Always, Label, Immutable("iopsPerGiB");
+    iops_per_gib: Rate = "iops-per-gib", Some("none"), InPlace, Always, Label, ClassOnly("iopsPerGiB");
     /// The same for bytes per second, such as 1MiB.
-    bandwidth_per_gib: Rate = "bandwidth-per-gib", Some("none"), InPlace, Always, Label, Immutable("bandwidthPerGiB");
+    bandwidth_per_gib: Rate = "bandwidth-per-gib", Some("none"), InPlace, Always, Label, ClassOnly("bandwidthPerGiB");
     /// The logical sector size of its block device in bytes: 512 or 4096.
-    sector_size: SectorSize = "sector-size", Some("4096"), Fixed, Always, Label, Immutable("sectorSize");
+    sector_size: SectorSize = "sector-size", Some("4096"), Fixed, Always, Label, ClassOnly("sectorSize");
     /// How long it and its snapshots stay in the bin, from 0 to 365d. An encrypted volume keeps its key there. `default` is the
     /// engines' setting, normally 3d, and 0 for an encrypted volume.
     bin_s: Retention = "bin", Some("default"), InPlace, Always, Record, Mutable("binRetention");

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Inheritance, Mutability, SETTINGS, Storage, VolumeSpec};
+use super::{Inheritance, Mutability, SETTINGS, VolumeSpec};
 
 /// A value other than the default for each setting.
 const CHOSEN: &str = "size=1Gi pool=fast replicas=5 spread=strict zones=b,a locality=follow encrypted=true key-name=k \
@@ -69,10 +69,10 @@ fn the_reference_has_every_setting() {
     let mut table: String =
         "| setting | StorageClass | default | changed by | restore and standby |\n|---|---|---|---|---|\n".to_owned();
     for setting in SETTINGS {
-        let changed_by: String = match (setting.mutability, setting.storage) {
+        let changed_by: String = match (setting.mutability, setting.has_flag()) {
             (Mutability::Fixed, _) => "nothing".to_owned(),
-            (Mutability::InPlace, Storage::Label) => "the CSI driver".to_owned(),
-            (Mutability::InPlace, Storage::Record) => "`cairn volume set`".to_owned(),
+            (Mutability::InPlace, false) => "the CSI driver".to_owned(),
+            (Mutability::InPlace, true) => "`cairn volume set`".to_owned(),
             (Mutability::By(command), _) => format!("`{command}`"),
         };
         let inherited: &str = match setting.inheritance {

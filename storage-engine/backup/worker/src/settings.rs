@@ -64,10 +64,7 @@ impl Cluster {
         if spec.iops.flatten().or(spec.bandwidth.flatten()).is_some()
             && let Some(quota) = self.tenant(volume)?.and_then(|tenant| tenant.quota)
         {
-            spec.iops = spec.iops.map(|own| own.filter(|own| *own != quota.default_iops));
-            spec.bandwidth = spec
-                .bandwidth
-                .map(|own| own.filter(|own| *own != quota.default_bytes_per_s));
+            spec = spec.without_default_limits(quota.default_iops, quota.default_bytes_per_s);
         }
         Ok(spec)
     }

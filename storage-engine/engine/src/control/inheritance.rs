@@ -2,7 +2,7 @@
 
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
-use cairn_api::spec::{Mutability, Setting, Storage, VolumeSpec};
+use cairn_api::spec::{Setting, VolumeSpec};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::placement::{self, PlacementRequest};
@@ -35,19 +35,13 @@ fn spec_of(catalogue: &Catalogue, volume: &VolumeRecord) -> VolumeSpec {
     VolumeSpec::from(&convert::volume(catalogue, volume))
 }
 
-/// The others follow from the blocks that a clone shares ([`super::clones`]).
-fn is_free_for_clones(setting: &Setting) -> bool {
-    setting.mutability == Mutability::InPlace || setting.storage == Storage::Label
-}
-
-/// What a clone takes from its source. Limits that are a tenant's defaults are left to the clone's own tenant.
-fn bequest(catalogue: &Catalogue, source: &VolumeRecord) -> VolumeSpec {
-    let mut spec: VolumeSpec = spec_of(catalogue, source).only(is_free_for_clones);
-    if let Some(quota) = catalogue.accounts.quotas.get(&source.policy.terms.tenant) {
-        spec.iops.take_if(|own| *own == Some(quota.default_iops));
-        spec.bandwidth.take_if(|own| *own == Some(quota.default_bytes_per_s));
+/// What a clone takes from its source. The other settings follow from the blocks that it shares ([`super::clones`]).
+fn inherited_by_clone(catalogue: &Catalogue, source: &VolumeRecord) -> VolumeSpec {
+    let spec: VolumeSpec = spec_of(catalogue, source).only(Setting::is_metadata);
+    match catalogue.accounts.quotas.get(&source.policy.terms.tenant) {
+        Some(quota) => spec.without_default_limits(quota.default_iops, quota.default_bytes_per_s),
+        None => spec,
     }
-    spec
 }
 
 /// Resolves a request's settings, and writes those that have a field into it.
@@ -63,7 +57,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         .volume_by_name(&request.name)
         .or_else(|| catalogue.volume_or_kept(&request.source_volume));
     let all: VolumeSpec = match base {
-        Some(base) => named.clone().or(&bequest(&catalogue, base)),
+        Some(base) => named.clone().or(&inherited_by_clone(&catalogue, base)),
         None => with_what_fits(&engine.config, &catalogue, named.clone(), &inherited),
     };
     let fields: api::CreateVolumeRequest = all.creation(&request.name, &VolumeSpec::default());
@@ -127,7 +121,7 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
         iops: None,
         bandwidth: None,
         spread: named.spread.filter(|is_strict| !is_strict),
-        ..named.only(is_free_for_clones)
+        ..named.only(Setting::is_metadata)
     };
     let differences: VolumeSpec = compared.changes_from(&spec_of(catalogue, volume));
     if differences.is_empty() {
@@ -137,4 +131,19 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
         "volume '{}' exists and differs: it does not have {differences} (`cairn volume set` changes settings)",
         volume.name
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::spec::{Inheritance, SETTINGS};
+
+    use super::OPTIONAL;
+
+    #[test]
+    fn every_placement_is_inherited_here_or_named_by_the_worker() {
+        let placements = SETTINGS.iter().filter(|own| own.inheritance == Inheritance::Placement);
+        let names = placements.map(|own| own.name);
+        let others: Vec<&str> = names.filter(|name| !OPTIONAL.concat().contains(name)).collect();
+        assert_eq!(others, ["replicas", "key-name"]);
+    }
 }

@@ -9,7 +9,7 @@
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::COPY_CONFIGURED;
-use cairn_api::spec::{Mutability, Storage, VolumeSpec};
+use cairn_api::spec::{Mutability, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
 
@@ -77,8 +77,7 @@ pub(super) fn configure(
     let (present, was_configured): (VolumeSpec, bool) =
         (VolumeSpec::from(&volume), volume.labels.contains_key(COPY_CONFIGURED));
     let (always, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
-    let mut wanted: VolumeSpec =
-        always.only(|setting| setting.mutability == Mutability::InPlace || setting.storage == Storage::Label);
+    let mut wanted: VolumeSpec = always.only(Setting::is_metadata);
     for key in present.labels.keys() {
         wanted.labels.entry(key.clone()).or_default();
     }
