@@ -1,5 +1,6 @@
 //! The bin: how long something stays, listing, undeleting, and a volume's own settings.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
@@ -7,9 +8,8 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::labels::COPY;
 use cairn_api::limits::BIN_S_DEFAULT;
-use cairn_api::reserved::ASLEEP;
 use cairn_api::spec::VolumeSpec;
-use cairn_api::state::Operation;
+use cairn_api::state::{Content, Operation};
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeRecord, decide};
 use cairn_client::copies;
 use tonic::Status;
@@ -17,22 +17,24 @@ use tonic::Status;
 use super::{settings, sharing, update};
 use crate::clock::now_unix_s;
 use crate::peers::purge::{entry, item};
+use crate::peers::survey::Survey;
 use crate::peers::{feature_gates, route, volume_state};
 use crate::state::Engine;
 
 /// A creation or a restore could not be completed in the bin.
-fn stay_for(volume: &VolumeRecord, seconds: u64) -> Option<Binned> {
+fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, seconds: u64) -> Option<Binned> {
     let now: u64 = now_unix_s();
     // The backup of a volume that sleeps or wakes stays for as long as the volume is in the bin.
-    let is_complete: bool = !volume.is_restoring()
-        || volume
-            .origin
-            .as_ref()
-            .is_some_and(|origin| origin.name.contains(&format!("@{ASLEEP}")));
-    (seconds > 0 && !volume.deleting && volume.has_majority() && is_complete).then_some(Binned {
-        deleted_unix_s: now,
-        until_unix_s: now + seconds,
-    })
+    let is_complete: bool = volume_state::of(catalogue, volume, &Survey::default()).content != Content::Restoring;
+    // The catalogue undeletes a snapshot with its volume if their times are equal, so separate deletions must differ.
+    let taken: BTreeSet<Binned> = catalogue.bin_of(volume.group).map(|(binned, _)| binned).collect();
+    (now + seconds..)
+        .map(|until_unix_s| Binned {
+            deleted_unix_s: now,
+            until_unix_s,
+        })
+        .find(|binned| !taken.contains(binned))
+        .filter(|_| seconds > 0 && !volume.deleting && volume.has_majority() && is_complete)
 }
 
 /// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
@@ -42,13 +44,13 @@ pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord
     } else {
         engine.config.bin_retention_s
     };
-    stay_for(volume, volume.policy.protection.bin_s.unwrap_or(default))
+    stay_for(catalogue, volume, volume.policy.protection.bin_s.unwrap_or(default))
         .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
 }
 
 /// For a volume that must not be deleted otherwise.
 pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
-    feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let choices: [u64; 3] = [
         volume.policy.protection.bin_s.unwrap_or(0),
         engine.config.bin_retention_s,
@@ -56,7 +58,7 @@ pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Res
     ];
     choices
         .into_iter()
-        .find_map(|seconds| stay_for(volume, seconds))
+        .find_map(|seconds| stay_for(&catalogue, volume, seconds))
         .ok_or_else(|| {
             Status::failed_precondition("it cannot go to the bin while it is being created, restored or deleted")
         })
