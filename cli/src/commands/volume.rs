@@ -307,6 +307,11 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
             }
             binned_until_unix_s
         }
+        // An earlier attempt was interrupted before it deleted these snapshots, which keep the name in use.
+        Err(error) if error.kind == Kind::NotFound => {
+            delete_snapshots(context, name, of_backups).await?;
+            return Err(list_volumes_remedy(error));
+        }
         Err(error) if error.reason == Some(Reason::HasSnapshots) => {
             return Err(CliError {
                 kind: Kind::Refused,
