@@ -26,7 +26,7 @@ jobs:
           - --strict --long memory-pressure migrations nfs-failovers
           - --strict --long sim sim-control-plane sim-aged sim-takeovers
           - --strict --long sim-reverts sim-idle sim-capped mutants
-          - --strict --long sim-lost lifecycle
+          - --strict --long sim-lost lifecycle lifecycle-mutants
           - --all --stress
     steps:
       # The previous release is built from the history.

@@ -10,11 +10,12 @@ const READING: &str = "volume list, volume explain, volume show, volume points, 
     backup target list, backup list, backup show, copy status, cluster rebuilds, cluster status, node list, disk list, disk devices, \
     disk pools, what-if, status, runbook, alerts, audit, report, tenant list, usage, context list, key status, preflight, completions";
 /// They change nodes, disks, targets or credentials. The suites `faults` and `backups` have them.
-const NOT_OF_VOLUMES: &str = "backup target add, backup target add-key, backup target remove, cluster init, cluster add, cluster remove, \
-    cluster salvage, node drain, node return, disk format, disk add, disk replace, disk remove, disk move, disk scrub, disk clear, login, \
-    context use, authority create, authority issue, authority token";
+const NOT_OF_VOLUMES: &str = "backup target add-key, cluster init, cluster add, cluster remove, cluster salvage, disk format, disk add, \
+    disk replace, disk remove, disk move, disk clear, login, context use, authority create, authority issue, authority token";
+/// They end a step, and take its first command back.
+const ENDINGS: &str = "backup target add, node return";
 /// They run until they are stopped, or need Kubernetes.
-const NOT_STEPS: &str = "backup serve, dashboard, dev, migrate, undelete, undo, branch";
+const NOT_STEPS: &str = "dashboard, dev, migrate, undelete, undo, branch";
 
 #[test]
 fn every_command_is_modelled_or_listed() {
@@ -28,7 +29,7 @@ fn every_command_is_modelled_or_listed() {
         .copied()
         .filter(|own| !is_group(own) && !is_modelled(own))
         .collect();
-    let listed: BTreeSet<&str> = [READING, NOT_OF_VOLUMES, NOT_STEPS]
+    let listed: BTreeSet<&str> = [READING, NOT_OF_VOLUMES, ENDINGS, NOT_STEPS]
         .iter()
         .flat_map(|list| list.split(", "))
         .collect();

@@ -40,7 +40,7 @@ impl Coverage {
             let cells = State::ALL.map(|state| cell(state).to_owned());
             [format!("{operation:?}")].into_iter().chain(cells).collect()
         };
-        let states: [String; 18] = State::ALL.map(|state| format!("{state:?}"));
+        let states: [String; State::ALL.len()] = State::ALL.map(|state| format!("{state:?}"));
         let head: Vec<&str> = [""].into_iter().chain(states.iter().map(String::as_str)).collect();
         table::print(&head, &Vec::from_iter(Operation::ALL.iter().map(row)));
         let cells: usize = Operation::ALL.len() * State::ALL.len();

@@ -25,6 +25,12 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, Sleep), (West, Wake), (West, Create)]),
     ("the dry run of a revert knows a quota",
         &[(West, Snapshot), (West, SetTenant), (West, SetQuota), (West, Revert)]),
+    ("a standby has all settings, and fails over at its quota",
+        &[(West, ProtectBin), (West, SetTenant), (West, CopyCreate), (West, Round), (East, Round), (West, SetQuota), (West, Demote), (West, Promote)]),
+    ("half a round gets no snapshot, and a release undoes it",
+        &[(West, CopyCreate), (West, Round), (East, Round), (West, Write), (West, Round), (East, StalledRound), (East, Snapshot), (East, Release)]),
+    ("only the snapshots that were deleted with a volume come back with it",
+        &[(West, Snapshot), (West, DeleteSnapshot), (West, Delete), (West, Undelete)]),
 ];
 
 pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {

@@ -12,6 +12,7 @@ mod examples;
 mod finding;
 mod image;
 mod model;
+mod mutants;
 mod observation;
 mod probes;
 mod run;

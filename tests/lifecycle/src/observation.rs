@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::wait;
 use serde_json::{Value, json};
 
@@ -21,7 +21,11 @@ struct SeenVolume {
     shown: Value,
     /// Absent while it is fenced, or its data is in a backup.
     image: Option<Image>,
-    snapshots: BTreeMap<String, Image>,
+}
+
+#[derive(Default)]
+struct SeenSnapshots {
+    named: BTreeMap<String, Image>,
     diverged: BTreeSet<Writes>,
 }
 
@@ -29,15 +33,17 @@ struct SeenVolume {
 pub(crate) struct Observation {
     site: Site,
     volumes: BTreeMap<String, SeenVolume>,
+    /// By the name of their volume, which may be deleted.
+    snapshots: BTreeMap<String, SeenSnapshots>,
     bin: Vec<String>,
     backups: Vec<String>,
 }
 
-fn text(value: &Value) -> &str {
+pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn is_filling(volume: &Value) -> bool {
+pub(crate) fn is_filling(volume: &Value) -> bool {
     volume["origin"]["backup"] == true && volume["origin"]["whole"] == false && volume["asleep"] == false
 }
 
@@ -83,21 +89,24 @@ impl Observation {
             let volume: SeenVolume = SeenVolume {
                 shown: shown.clone(),
                 image: is_readable.then(read).transpose()?,
-                snapshots: BTreeMap::new(),
-                diverged: BTreeSet::new(),
             };
             volumes.insert(text(&shown["name"]).to_owned(), volume);
         }
+        let mut snapshots: BTreeMap<String, SeenSnapshots> = volumes
+            .keys()
+            .map(|name| (name.clone(), SeenSnapshots::default()))
+            .collect();
         for snapshot in items(&world.ask(site, "snapshot list")?["snapshots"]) {
             let (owner, name): (&str, &str) = (text(&snapshot["volume"]), text(&snapshot["name"]));
-            if snapshot["state"] == "ready" && (SNAPSHOTS.contains(&name) || name.starts_with(DIVERGED)) {
+            if snapshot["state"] != "ready" {
+                continue;
+            }
+            let own: &mut SeenSnapshots = snapshots.entry(owner.to_owned()).or_default();
+            if SNAPSHOTS.contains(&name) || name.starts_with(DIVERGED) {
                 let image: Image = world.read(site, &format!("{owner}@{name}"), &snapshot["size_bytes"])?;
-                let volume: &mut SeenVolume = volumes
-                    .get_mut(owner)
-                    .with_context(|| format!("{snapshot} has no volume"))?;
                 match name.starts_with(DIVERGED) {
-                    true => drop(volume.diverged.insert(image.written)),
-                    false => drop(volume.snapshots.insert(name.to_owned(), image)),
+                    true => drop(own.diverged.insert(image.written)),
+                    false => drop(own.named.insert(name.to_owned(), image)),
                 }
             }
         }
@@ -107,6 +116,7 @@ impl Observation {
         Ok(Self {
             site,
             volumes,
+            snapshots,
             bin: sorted(binned.map(|entry| text(&entry["volume"]))),
             backups: sorted(backups.filter(|name| name.starts_with('b'))),
         })
@@ -128,7 +138,7 @@ impl Observation {
             (
                 "bin list",
                 ".entries[] | select(.snapshot == null) | .volume",
-                sorted(cluster.bin.iter().map(|(name, _)| name)),
+                sorted(cluster.bin()),
                 self.bin.clone(),
             ),
             (
@@ -150,8 +160,26 @@ impl Observation {
         for (name, volume) in &cluster.volumes {
             if let Some(seen) = self.volumes.get(*name) {
                 found.of_status(name, volume, &seen.shown);
-                found.of_content(name, volume, seen);
+                if let Some(image) = &seen.image {
+                    let probe: String = format!("content {} {name}", self.site);
+                    found.compare(Rule::Content, &probe, &volume.data.image, image);
+                }
             }
+        }
+        let owners: BTreeMap<&str, &Volume> = cluster.owners();
+        let none: SeenSnapshots = SeenSnapshots::default();
+        for (name, volume) in &owners {
+            found.of_snapshots(
+                name,
+                volume,
+                self.snapshots.get(*name).unwrap_or(&none),
+                cluster.volumes.contains_key(name),
+            );
+        }
+        // Even a worker's snapshot keeps the name of a deleted volume in use.
+        for name in self.snapshots.keys().filter(|name| !owners.contains_key(name.as_str())) {
+            let filter: String = format!("any(.snapshots[]; .volume == \"{name}\")");
+            found.shown(Rule::Inventory, "snapshot list", &filter, false, true);
         }
         found.all
     }
@@ -240,26 +268,18 @@ impl Differences {
         }
     }
 
-    fn of_content(&mut self, name: &str, volume: &Volume, seen: &SeenVolume) {
+    fn of_snapshots(&mut self, name: &str, volume: &Volume, seen: &SeenSnapshots, is_live: bool) {
         let site: Site = self.site;
-        if let Some(image) = &seen.image {
-            self.compare(
-                Rule::Content,
-                &format!("content {site} {name}"),
-                &volume.data.image,
-                image,
-            );
-        }
         let words: String = format!("snapshot list {name}");
         self.shown(
             Rule::Inventory,
             &words,
             r#"[.snapshots[].name | select(test("^s[0-9]$"))] | sort"#,
             json!(sorted(volume.snapshots.keys())),
-            json!(sorted(seen.snapshots.keys())),
+            json!(sorted(seen.named.keys())),
         );
         for (snapshot, expected) in &volume.snapshots {
-            if let Some(image) = seen.snapshots.get(*snapshot) {
+            if let Some(image) = seen.named.get(*snapshot) {
                 self.compare(
                     Rule::Content,
                     &format!("content {site} {name}@{snapshot}"),
@@ -268,7 +288,7 @@ impl Differences {
                 );
             }
         }
-        for missing in volume.diverged.difference(&seen.diverged) {
+        for missing in volume.diverged.difference(&seen.diverged).filter(|_| is_live) {
             let missing: Image = Image {
                 blocks: volume.data.image.blocks,
                 written: missing.clone(),

@@ -25,7 +25,19 @@ is_settled() {
 }
 settle() { await is_settled "$1"; }
 restart() { stop ${engines[$1]}; start ${engines[$1]}; settle "$1"; }
-interrupt() { timeout -s KILL "$2" env CAIRN_CONFIG="$work/$1.toml" "$bin/cairn" --engine "$(addresses "$1")" "${@:3}"; restart "$1"; }
+briefly() { timeout -s KILL "$1" env CAIRN_CONFIG="$work/$2.toml" "$bin/cairn" --engine "$(addresses "$2")" "${@:3}"; }
+interrupt() { briefly "$2" "$1" "${@:3}"; restart "$1"; }
+stall() {
+    cp -a vault/packs packs && find vault/packs -type f -delete -exec mkfifo {} +
+    briefly 5 "$@"
+    rm -r vault/packs && mv packs vault/packs
+}
+add_target() { quiet "$1" backup target add vault dir "$work/vault" --recovery-key-file vault.key >/dev/null; }
+delete_others() { # SITE VOLUME
+    for name in $(shown "$1" "snapshot list $2" '.snapshots[].name | select(test("^s[0-9]$") | not)' | tr -d '"'); do
+        quiet "$1" snapshot delete "$2@$name" --now
+    done
+}
 io() { echo "+ $*" && timeout 10 qemu-io -f raw -c "$3" "$(uri "$1" "$2")"; status=$?; settle "$1"; }
 write() { # SITE VOLUME KIND NUMBER BLOCK
     for block in "$5" $(($5 + 1)); do yes "$3 $4 $block" | head -c 4096; done >data
@@ -58,6 +70,6 @@ done
 mkdir vault
 for site in east west; do
     await quiet $site cluster init
-    quiet $site backup target add vault dir "$work/vault" --recovery-key-file vault.key >/dev/null || exit 2
+    add_target $site || exit 2
 done
 

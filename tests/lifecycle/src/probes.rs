@@ -1,6 +1,6 @@
 //! Visits cells of state and operation in turn, since chance would leave the rare ones out.
 //!
-//! A seed has one state, and a few operations that it tries in it. 198 consecutive seeds go through all pairs, unless a finding
+//! A seed has one state, and a few operations that it tries in it. 180 consecutive seeds go through all pairs, unless a finding
 //! ends one early.
 
 use anyhow::Result;
@@ -10,7 +10,7 @@ use crate::step::Operation::{self, *};
 use crate::step::{Name, Site, Step};
 use crate::trial::Trial;
 
-const PER_SEED: usize = 5;
+const PER_SEED: usize = 7;
 /// The volume that is brought into the state, and the name for what is made from it.
 const SUBJECT: Name = "u";
 const SPARE: Name = "w";
@@ -22,6 +22,7 @@ const fn recipe(state: State) -> &'static [(bool, Operation)] {
     match state {
         State::Absent => &[(true, DeleteNow)],
         State::Binned => &[(true, DeleteForce)],
+        State::Kept => &[(true, Snapshot), (true, DeleteKeep)],
         State::Whole | State::Encrypted | State::Replicated | State::Cloned => &[],
         State::Asleep => &[(true, Sleep)],
         State::Waking => &[(true, Sleep), (true, Attach), (true, Detach)],
@@ -38,6 +39,14 @@ const fn recipe(state: State) -> &'static [(bool, Operation)] {
         State::Primary => &[(true, CopyCreate), (true, Round), (false, Round)],
         State::Demoted => &[(true, CopyCreate), (true, Round), (false, Round), (true, Demote)],
         State::Standby => &[(false, CopyCreate), (false, Round), (true, Round)],
+        State::MidRound => &[
+            (false, CopyCreate),
+            (false, Round),
+            (true, Round),
+            (false, Write),
+            (false, Round),
+            (true, StalledRound),
+        ],
         State::AtQuota => &[(true, SetTenant), (true, SetQuota)],
         State::FullLabels => &[(true, FillLabels)],
     }
@@ -51,13 +60,10 @@ pub(crate) fn run(trial: &mut Trial, seed: u64) -> Result<()> {
     let turns: usize = Operation::ALL.len().div_ceil(PER_SEED);
     let operations = Operation::ALL.iter().copied().skip(turn % turns).step_by(turns);
     for operation in operations {
-        let needs_east: bool = state == State::Replicated || matches!(operation, Replicas | Move | CreateReplicated);
-        let site: Site = if needs_east && operation != DiskExport {
-            Site::East
-        } else {
-            Site::West
-        };
-        let makes_volume: bool = matches!(operation, Clone | CloneSnapshot | UndeleteAs);
+        let needs_east: bool =
+            state == State::Replicated || matches!(operation, Replicas | Move | CreateReplicated | Drain);
+        let site: Site = if needs_east { Site::East } else { Site::West };
+        let makes_volume: bool = matches!(operation, Clone | CloneSnapshot | Preview | UndeleteAs);
         let step: Step = Step::new(site, operation, SUBJECT, NUMBER).to(if makes_volume { SPARE } else { SUBJECT });
         let is_in_state = |trial: &Trial| -> Result<bool> {
             let read: Step = Step::new(site, Write, SUBJECT, NUMBER);
@@ -67,13 +73,30 @@ pub(crate) fn run(trial: &mut Trial, seed: u64) -> Result<()> {
             clear(trial)?;
             reach(trial, state, site)?;
         }
+        // Without something to name, these would be refused whatever the state.
+        let preparation: &[Operation] = match operation {
+            CloneSnapshot | Preview | Revert | DeleteSnapshot | DeleteKeep => &[Snapshot],
+            UndeleteSnapshot => &[Snapshot, DeleteSnapshot],
+            Verify | Repair | DeleteBackup => &[BackUp],
+            _ => &[],
+        };
+        for before in preparation
+            .iter()
+            .filter(|_| !matches!(state, State::Snapshots | State::Kept))
+        {
+            trial.take_if_it_changes(Step::new(site, *before, SUBJECT, NUMBER))?;
+        }
         trial.take(step)?;
     }
     clear(trial)
 }
 
 fn reach(trial: &mut Trial, state: State, site: Site) -> Result<()> {
-    let source: Site = if state == State::Standby { site.other() } else { site };
+    let source: Site = if matches!(state, State::Standby | State::MidRound) {
+        site.other()
+    } else {
+        site
+    };
     let (create, first): (Operation, Name) = match state {
         State::Encrypted => (CreateEncrypted, SUBJECT),
         State::Replicated => (CreateReplicated, SUBJECT),
@@ -100,10 +123,13 @@ fn reach(trial: &mut Trial, state: State, site: Site) -> Result<()> {
 /// Removes the copy, the quotas and the volumes.
 fn clear(trial: &mut Trial) -> Result<()> {
     for (operation, volume) in [
+        // Only a primary can delete its copy.
+        (Promote, SUBJECT),
         (CopyDelete, SUBJECT),
         (DeleteQuota, SUBJECT),
         (DeleteNow, SUBJECT),
         (DeleteNow, SPARE),
+        (DeleteSnapshot, SUBJECT),
         (EmptyBin, SUBJECT),
     ] {
         for site in Site::ALL {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -17,10 +18,10 @@ use clap::Args;
 use crate::coverage::Coverage;
 use crate::examples::{self, EXAMPLES};
 use crate::finding::{Finding, Rule};
-use crate::sequence;
 use crate::shrink::shrink;
 use crate::step::{Operation, Step};
 use crate::trial::Trial;
+use crate::{mutants, sequence};
 
 /// While shrinking, a timeout only costs a longer script.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,12 +50,21 @@ pub(crate) struct Options {
     /// First replay the fixed examples.
     #[arg(long)]
     examples: bool,
+    /// Build the programs with seeded mistakes, and try the seeds on each until one catches it.
+    #[arg(long, conflicts_with = "examples")]
+    mutants: bool,
     /// How many shorter sequences to try for each new kind of finding.
     #[arg(long, value_name = "RUNS", default_value_t = 40)]
     shrink: usize,
     /// After so many seconds a command counts as stuck, and a promised step as refused.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
+}
+
+impl Options {
+    const fn seeds(&self) -> Range<u64> {
+        self.start..self.start.saturating_add(self.seeds)
+    }
 }
 
 /// What is left of a trial when its clusters are gone.
@@ -67,6 +77,9 @@ struct Ended {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     let binaries: Binaries = product::build_development()?;
+    if options.mutants {
+        return catch_mutants(&binaries, options);
+    }
     if options.examples {
         check_examples(&binaries, Duration::from_secs(options.timeout))?;
     }
@@ -102,35 +115,76 @@ fn check_examples(binaries: &Binaries, timeout: Duration) -> Result<()> {
     Ok(())
 }
 
+/// A finding counts only if the right programs pass the same steps.
+fn catch_mutants(right: &Binaries, options: &Options) -> Result<()> {
+    let catch = |(name, wrong): (&'static str, Binaries)| -> Result<Option<&str>> {
+        for seed in options.seeds() {
+            let trial: Trial = try_seed(&wrong, options, seed)?;
+            if let Some(finding) = trial.findings.first()
+                && Trial::replay(right, trial.world.timeout, &trial.steps[..finding.steps])?
+                    .findings
+                    .is_empty()
+            {
+                println!("{name} is caught by seed {seed}: {finding}");
+                return Ok(None);
+            }
+        }
+        Ok(Some(name))
+    };
+    let results: Vec<Option<&str>> = in_parallel(options.jobs, mutants::build()?.into_iter(), catch)?;
+    let missed: Vec<&str> = results.iter().flatten().copied().collect();
+    println!(
+        "seeded mistakes caught: {} of {}",
+        results.len() - missed.len(),
+        results.len()
+    );
+    ensure!(missed.is_empty(), "not caught: {}", missed.join(", "));
+    Ok(())
+}
+
 fn run_seeds(binaries: &Binaries, options: &Options) -> Result<Vec<Ended>> {
-    let seeds = Mutex::new(options.start..options.start.saturating_add(options.seeds));
-    let (sender, results) = mpsc::channel::<Result<Ended>>();
+    let mut all: Vec<Ended> = in_parallel(options.jobs, options.seeds(), |seed| run_seed(binaries, options, seed))?;
+    all.sort_by_key(|ended| ended.seed);
+    Ok(all)
+}
+
+fn in_parallel<T, R: Send>(
+    jobs: u8,
+    inputs: impl Iterator<Item = T> + Send,
+    work: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let (inputs, work) = (&Mutex::new(inputs), &work);
+    let (sender, results) = mpsc::channel::<Result<R>>();
     thread::scope(|scope| {
-        for _ in 0..options.jobs {
-            let (sender, seeds): (Sender<Result<Ended>>, _) = (sender.clone(), &seeds);
+        for _ in 0..jobs {
+            let sender: Sender<Result<R>> = sender.clone();
             scope.spawn(move || {
-                let next = || seeds.lock().ok()?.next();
-                let run = |seed: u64| run_seed(binaries, options, seed).with_context(|| format!("seed {seed}"));
+                let next = || inputs.lock().ok()?.next();
                 // After an error nobody receives any more.
-                std::iter::from_fn(next).try_for_each(|seed| sender.send(run(seed)).ok())
+                std::iter::from_fn(next).try_for_each(|input| sender.send(work(input)).ok())
             });
         }
         drop(sender);
-        let mut all: Vec<Ended> = results.into_iter().collect::<Result<_>>()?;
-        all.sort_by_key(|ended| ended.seed);
-        Ok(all)
+        results.into_iter().collect()
     })
 }
 
-fn run_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Ended> {
+fn try_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Trial> {
     let mut trial: Trial = Trial::start(binaries, Duration::from_secs(options.timeout))?;
     trial.is_steady = options.steady;
-    sequence::run(&mut trial, seed, options.steps)
-        .with_context(|| format!("the files are in {}", trial.world.keep_files()))?;
+    // Such as an engine that does not start again. The other seeds go on.
+    if let Err(error) = sequence::run(&mut trial, seed, options.steps) {
+        trial.report(Rule::Stuck, &format!("{error:#}"), "is_settled east && is_settled west");
+    }
+    Ok(trial)
+}
+
+fn run_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Ended> {
+    let mut trial: Trial = try_seed(binaries, options, seed).with_context(|| format!("seed {seed}"))?;
     let new: Vec<String> = trial.findings.iter().map(|own| format!("\n    {own}")).collect();
     let files: String = match new.is_empty() {
         true => String::new(),
-        false => format!("\n    the files are in {}", trial.world.keep_files()),
+        false => format!("\n    the files are in {}", trial.world.keep_files()?),
     };
     println!("seed {seed}: {} steps{}{files}", trial.steps.len(), new.concat());
     Ok(Ended {

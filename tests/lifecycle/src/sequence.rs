@@ -103,8 +103,9 @@ impl Generator {
                     (here, Export),
                 ],
             );
-            let failovers: [&[(Site, Operation)]; 4] = [
+            let failovers: [&[(Site, Operation)]; 5] = [
                 &[],
+                &[(here, Round), (there, StalledRound)],
                 &[(here, Demote), (here, Promote)],
                 &[
                     (here, Demote),
@@ -162,16 +163,12 @@ impl Generator {
     /// Its arguments mostly name something that exists.
     fn draw(&mut self, model: &Model) -> Step {
         let operation: Operation = self.draw_operation();
-        let site: Site = if operation == DiskExport {
-            Site::West
-        } else {
-            Site::ALL[self.rng.pick(2)]
-        };
+        let site: Site = Site::ALL[self.rng.pick(2)];
         let cluster = model.at(site);
         let mut names: Vec<Name> = match operation {
-            Undelete | UndeleteAs => cluster.bin.iter().map(|(name, _)| *name).collect(),
+            Undelete | UndeleteAs => cluster.bin().collect(),
             Create | CreateReplicated | CreateEncrypted => VOLUMES.into(),
-            _ => cluster.volumes.keys().copied().collect(),
+            _ => cluster.owners().into_keys().collect(),
         };
         // States that last only until their remedy is drawn get a second lot.
         let is_rare = |own: &crate::model::Volume| own.content != Content::Whole || own.holder != Holder::Nobody;

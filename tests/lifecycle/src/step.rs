@@ -84,14 +84,19 @@ operations! {
     DeleteSnapshot   3 "snapshot delete {volume}@{snapshot}"
     UndeleteSnapshot 3 "snapshot undelete {volume}@{snapshot}"
     Revert           4 "volume revert {volume} --to {snapshot} --undo-snapshot {undo}"
+    Preview          1 "volume revert {volume} --to {snapshot} --preview {other}"
+    CancelRevert     1 "volume revert {volume} --cancel"
     Delete           2 "volume delete {volume}"
     DeleteForce      2 "volume delete {volume} --force --snapshots"
     DeleteNow        1 "volume delete {volume} --force --snapshots --now"
+    DeleteKeep       2 "volume delete {volume} --force --keep-snapshots"
     Undelete         4 "volume undelete {volume}"
     UndeleteAs       2 "volume undelete {volume} --as {other}"
     EmptyBin         1 "bin empty --yes"
     Sleep            3 "volume sleep {volume} --to vault"
     Wake             3 "volume wake {volume}"
+    Serve            1 "backup serve --keep-woken 0"
+    RemoveTarget     1 "backup target remove vault"
     BackUp           3 "backup create {volume} --to vault --name {backup}"
     Verify           1 "backup verify vault/{volume}@{backup} --restore"
     Restore          3 "backup restore vault/{volume}@{backup} {other} --replicas 1"
@@ -101,6 +106,7 @@ operations! {
     CopyCreate       3 "copy create vault/shop {members} --fence-after 1h|0"
     CopySet          1 "copy set vault/shop {members}"
     Round            8 "copy run vault/shop --once --replicas 1"
+    StalledRound     2 "copy run vault/shop --once --replicas 1"
     Demote           4 "copy demote vault/shop"
     Promote          4 "copy promote vault/shop --replicas 1"
     ForcePromote     2 "copy promote vault/shop --replicas 1 --force --yes"
@@ -108,8 +114,10 @@ operations! {
     Release          1 "copy release {copied} --yes"
     SetQuota         1 "tenant set shop --volumes 0 --snapshots 0"
     DeleteQuota      1 "tenant delete shop"
+    Drain            1 "node drain {node} --for=1h|--retire"
+    Scrub            1 "disk scrub {disk} --wait"
     Restart          1 ""
-    DiskExport       1 "disk export {disk} {volume} {file} --force --master-keys {keys}"
+    DiskExport       1 "disk export {device} {volume} {file} --force --master-keys {keys}"
 }
 
 impl Operation {
@@ -117,13 +125,23 @@ impl Operation {
     pub(crate) const fn is_of_copy(self) -> bool {
         matches!(
             self,
-            Self::Round | Self::Demote | Self::Promote | Self::ForcePromote | Self::CopyDelete
+            Self::Round | Self::StalledRound | Self::Demote | Self::Promote | Self::ForcePromote | Self::CopyDelete
         )
     }
 
     /// Whether it is a single command while all engines run, which the manual lets a user repeat after an interruption.
     pub(crate) const fn is_repeatable(self) -> bool {
-        !self.template().is_empty() && !matches!(self, Self::Salvage | Self::DiskExport)
+        !self.template().is_empty()
+            && !matches!(
+                self,
+                Self::Salvage
+                    | Self::DiskExport
+                    | Self::Serve
+                    | Self::StalledRound
+                    | Self::RemoveTarget
+                    | Self::Drain
+                    | Self::Scrub
+            )
     }
 }
 

@@ -11,12 +11,12 @@ use serde_json::json;
 use crate::coverage::Coverage;
 use crate::finding::{Finding, Rule, Violation};
 use crate::image::{Image, SECRET};
-use crate::model::{Content, Model, State};
+use crate::model::{Content, Holder, Model, State};
 use crate::observation::Observation;
-use crate::step::{Operation, Site, Step};
+use crate::step::{Name, Operation, Site, Step};
 use crate::world::{Outcome, World};
 
-/// A request that needs the backup waits for a worker, and none runs.
+/// A request that needs the backup or a round waits for a worker, and none runs.
 const FILLING_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -80,7 +80,7 @@ impl Trial {
         }
     }
 
-    pub(crate) fn take(&mut self, step: Step) -> Result<()> {
+    pub(crate) fn take(&mut self, mut step: Step) -> Result<()> {
         let is_left_out =
             |model: &Model| model.waits_for_lease(&step) || (self.is_steady && model.depends_on_timing(&step));
         if self.is_over() || self.models.iter().any(is_left_out) {
@@ -88,10 +88,14 @@ impl Trial {
         }
         self.steps.push(step);
         self.states = self.model()?.states(&step);
+        let asked: Operation = step.operation;
+        // A round with nothing to download ends like any other.
+        if asked == Operation::StalledRound && self.models.iter().any(|model| model.after(&step).is_empty()) {
+            step.operation = Operation::Round;
+        }
         let is_promised: bool = self.is_promised(&step);
         let (outcome, may_be_done): (Outcome, bool) = self.repeat(&step, is_promised)?;
-        self.coverage
-            .add(step.operation, &self.states, outcome == Outcome::Done);
+        self.coverage.add(asked, &self.states, outcome == Outcome::Done);
         let mut before: BTreeSet<Model> = self.models.clone();
         if may_be_done {
             // A promised step may be refused only because it was done.
@@ -100,7 +104,7 @@ impl Trial {
         }
         let next: BTreeSet<Model> = match &outcome {
             Outcome::Done => after(&before, &step),
-            Outcome::Unknown(_) if step.operation.is_repeatable() => BTreeSet::new(),
+            Outcome::Unknown(_) if !matches!(step.operation, Operation::Write | Operation::Trim) => BTreeSet::new(),
             Outcome::Refused(_) | Outcome::Unknown(_) => {
                 before.iter().flat_map(|model| model.after_refusal(&step)).collect()
             }
@@ -151,8 +155,7 @@ impl Trial {
     fn words(&self, step: &Step) -> Result<String> {
         let mut words: String = step.words();
         if step.operation == Operation::Move {
-            let nodes: Vec<String> = self.world.nodes_of(step.site, step.volume)?;
-            words = words.replace("{node}", nodes.first().map_or("a", String::as_str));
+            words = words.replace("{node}", &self.world.node_of(step)?);
         }
         let copied: String = self.model()?.at(step.site).copied().join(" ");
         Ok(words.replace("{copied}", if copied.is_empty() { step.volume } else { &copied }))
@@ -164,17 +167,54 @@ impl Trial {
             Operation::Write | Operation::Trim => {
                 let volume = self.model()?.volume(step);
                 let is_secret: bool = volume.is_some_and(|own| own.data.is_encrypted);
-                let is_whole: bool = volume.is_none_or(|own| own.content == Content::Whole);
-                let timeout: Duration = if is_whole { self.world.timeout } else { FILLING_TIMEOUT };
+                // A takeover from the named client must end within its step.
+                let is_awaited: bool =
+                    volume.is_none_or(|own| own.content == Content::Whole || own.holder == Holder::Client);
+                let timeout: Duration = if is_awaited {
+                    self.world.timeout
+                } else {
+                    FILLING_TIMEOUT
+                };
                 self.world.write(step, is_secret, timeout)
             }
             Operation::FillLabels => self.world.fill_labels(step.site, step.volume),
             Operation::Restart => self.world.restart(step.site)?,
             Operation::Salvage => self.world.salvage(step)?,
+            Operation::Release => self.release(step.site, &words)?,
+            Operation::Drain => self.world.drain(step)?,
+            Operation::Scrub => self.world.scrub(step)?,
+            Operation::Serve => self.world.serve(step)?,
+            Operation::StalledRound => self.world.stall(step)?,
+            Operation::RemoveTarget => self.world.replace_target(step)?,
+            Operation::DeleteKeep => self.world.delete_keeping_snapshots(step)?,
+            _ if self.model()?.waits_for_round(step) => self.run_briefly(step.site, &words),
             Operation::DiskExport => self.export_disk(step)?,
             Operation::Revert if step.kill_after_ms.is_none() => self.revert(step, &words),
             _ => self.world.run(step.site, &words),
         })
+    }
+
+    /// Follows the remedy for volumes that have different rounds.
+    fn release(&mut self, site: Site, words: &str) -> Result<Outcome> {
+        let (together, names): (Outcome, Vec<Name>) = (self.world.run(site, words), self.model()?.at(site).copied());
+        if together == Outcome::Done || names.len() < 2 {
+            return Ok(together);
+        }
+        let mut each = names
+            .iter()
+            .map(|name| self.world.run(site, &format!("copy release {name} --yes")));
+        Ok(each.find(|outcome| *outcome != Outcome::Done).unwrap_or(Outcome::Done))
+    }
+
+    /// For a command that waits in vain, so that its timeout is its refusal.
+    fn run_briefly(&mut self, site: Site, words: &str) -> Outcome {
+        let usual: Duration = std::mem::replace(&mut self.world.timeout, FILLING_TIMEOUT);
+        let outcome: Outcome = self.world.run(site, words);
+        self.world.timeout = usual;
+        match outcome {
+            Outcome::Unknown(said) => Outcome::Refused(said),
+            outcome => outcome,
+        }
     }
 
     /// A dry run is for the time before the client is stopped. It has to know every other obstacle.
@@ -269,7 +309,7 @@ impl Trial {
         Ok(())
     }
 
-    fn report(&mut self, rule: Rule, message: &str, check: &str) {
+    pub(crate) fn report(&mut self, rule: Rule, message: &str, check: &str) {
         self.findings.extend(self.steps.last().map(|step| Finding {
             violation: Violation {
                 rule,

@@ -15,6 +15,8 @@ pub(super) struct Replication {
     pub(super) members: BTreeSet<Name>,
     /// The newest round in the bucket; empty before the first.
     round: BTreeMap<Name, Data>,
+    /// The site that has sent it.
+    sender: Site,
     /// For each site, whether it has sent or applied that round.
     has_round: [bool; 2],
     /// Whether the present standby has applied a round.
@@ -33,6 +35,9 @@ impl Volume {
     fn unfence(&mut self, role: Role) {
         self.role = role;
         self.was_copied = true;
+        if self.content == Content::MidRound {
+            self.content = Content::Whole;
+        }
         if self.holder == Holder::Fence {
             self.holder = Holder::Nobody;
         }
@@ -69,6 +74,7 @@ impl Model {
                 copy.members = members;
                 self.enrol(&copy)?;
             }
+            StalledRound => self.stall(&copy, site)?,
             Round if is_primary => self.send(&mut copy)?,
             // A former primary keeps its own content until there is a newer round.
             Round if !is_own && copy.has_round[site as usize] && choice == 0 => {}
@@ -100,6 +106,7 @@ impl Model {
             is_demoted: false,
             members: step.members().into_iter().collect(),
             round: BTreeMap::new(),
+            sender: step.site,
             has_round: [false; 2],
             has_standby: false,
             is_regular: all.all(|volume| !volume.was_copied),
@@ -132,6 +139,7 @@ impl Model {
         let cluster: &Cluster = self.at(copy.primary);
         let data = |name: &Name| Some((*name, cluster.volumes.get(name)?.data.clone()));
         copy.round = copy.members.iter().map(data).collect::<Option<_>>()?;
+        copy.sender = copy.primary;
         copy.has_round = Site::ALL.map(|site| site == copy.primary);
         self.sent
             .extend(copy.round.values().map(|data| data.image.written.clone()));
@@ -153,6 +161,7 @@ impl Model {
     fn follow(&mut self, copy: &mut Replication, site: Site) -> Option<()> {
         copy.has_round[site as usize] = true;
         for (name, data) in copy.applied() {
+            require(!self.at(site).is_kept(name))?;
             let volumes: &mut BTreeMap<Name, Volume> = &mut self.clusters[site as usize].volumes;
             let volume: &mut Volume = volumes.entry(name).or_insert_with(|| Volume {
                 role: Role::Standby,
@@ -172,10 +181,27 @@ impl Model {
             // Initiators log in again automatically, with caches of the content that is replaced.
             volume.is_exported = false;
             volume.data.image.overwrite(&data.image);
-            (volume.data.settings, volume.data.has_full_labels) = (data.settings, data.has_full_labels);
+            volume.content = Content::Whole;
+            // The sender's own settings are newer than its round's.
+            if copy.sender != site {
+                (volume.data.settings, volume.data.has_full_labels) = (data.settings, data.has_full_labels);
+            }
             (volume.role, volume.was_copied, copy.has_standby) = (Role::Standby, true, true);
             volume.fence();
         }
+        Some(())
+    }
+
+    /// The only member gets the round's size and settings. It must have data to download, or the round would not stall.
+    fn stall(&mut self, copy: &Replication, site: Site) -> Option<()> {
+        let (name, data): (&Name, &Data) = copy.round.first_key_value()?;
+        let volume: &mut Volume = self.at_mut(site).volumes.get_mut(name)?;
+        let lacks = |(address, write): (&u32, &u32)| volume.data.image.written.get(address) != Some(write);
+        require(copy.is_regular && copy.round.len() == 1 && copy.primary != site && volume.role == Role::Standby)?;
+        require(data.image.written.iter().any(lacks))?;
+        volume.data.image.blocks = volume.data.image.blocks.max(data.image.blocks);
+        (volume.data.settings, volume.data.has_full_labels) = (data.settings.clone(), data.has_full_labels);
+        volume.content = Content::MidRound;
         Some(())
     }
 
@@ -192,7 +218,7 @@ impl Model {
 
     pub(super) fn note_irregularities(&mut self, step: &Step) {
         if let Some(copy) = &mut self.copy {
-            let is_removal: bool = matches!(step.operation, Delete | DeleteForce | DeleteNow | Salvage);
+            let is_removal: bool = matches!(step.operation, Delete | DeleteForce | DeleteNow | DeleteKeep | Salvage);
             let is_return: bool = matches!(step.operation, Undelete | UndeleteAs);
             let is_member: bool = copy.members.contains(step.volume) || copy.members.contains(step.other);
             copy.is_regular &= step.operation != Release && !(is_member && (is_removal || is_return));
@@ -218,7 +244,7 @@ impl Model {
         let has_stranger: bool = members(copy.primary.other()).any(|volume| volume.role == Role::None);
         let is_own: bool = copy.primary == step.site;
         match step.operation {
-            Round => is_own || !has_stranger,
+            Round | StalledRound => is_own || !has_stranger,
             Demote => is_own && (copy.is_demoted || (copy.has_standby && members(step.site).all(Volume::is_free))),
             Promote => is_own || (copy.is_demoted && !has_stranger),
             ForcePromote => !copy.round.is_empty() && !has_stranger,

@@ -1,6 +1,6 @@
 //! What a step that has succeeded has done to volumes, snapshots and backups. `None` means that it must not succeed.
 
-use super::Role;
+use super::bin::BinnedSnapshot;
 use super::{Cluster, Content, Data, Holder, Model, Origin, Volume};
 use crate::image::{self, Image, LARGE, SMALL};
 use crate::setting::{Setting, Settings};
@@ -30,38 +30,46 @@ impl Model {
         let cluster: &mut Cluster = &mut self.clusters[step.site as usize];
         match step.operation {
             Create | CreateReplicated | CreateEncrypted => cluster.create(step)?,
-            Clone | CloneSnapshot => cluster.clone_volume(step)?,
-            Delete | DeleteForce | DeleteNow => cluster.delete(step, choice)?,
+            Clone | CloneSnapshot | Preview => cluster.clone_volume(step)?,
+            Delete | DeleteForce | DeleteNow | DeleteKeep => cluster.delete(step, choice)?,
             Undelete | UndeleteAs => cluster.undelete(step, choice)?,
             Restore | RestoreNoWait => cluster.restore(step, self.backups.get(&backup))?,
-            EmptyBin => {
-                cluster.bin.clear();
+            EmptyBin => cluster.empty_bin(),
+            UndeleteSnapshot => cluster.undelete_snapshot(step)?,
+            DeleteSnapshot => cluster.owner_mut(step.volume)?.apply_to_snapshots(step)?,
+            Repair | Rewrap | Salvage => cluster.owner_mut(step.volume)?.apply(step, choice)?,
+            Serve => {
                 let volumes = cluster.volumes.values_mut();
-                volumes.for_each(|volume| volume.binned_snapshots.clear());
+                let filling = volumes.filter(|own| matches!(own.content, Content::Waking | Content::Restoring));
+                filling.for_each(|volume| volume.content = Content::Whole);
             }
+            RemoveTarget => require(!cluster.has_sleeper())?,
+            // Every revert has ended by the next step.
+            CancelRevert => return None,
             SetQuota | DeleteQuota => cluster.has_quota = step.operation == SetQuota,
             BackUp => {
-                let data: Data = cluster.volumes.get(step.volume)?.data.clone();
+                let data: Data = cluster.volumes.get(step.volume)?.present()?.clone();
                 require(self.backups.insert(backup, data).is_none())?;
             }
             Verify => require(self.backups.contains_key(&backup))?,
             DeleteBackup => drop(self.backups.remove(&backup)?),
-            Collect | Restart => {}
+            Collect | Restart | Drain | Scrub => {}
             // A deleted volume can be exported for as long as its disk has it.
             DiskExport if !cluster.volumes.contains_key(step.volume) => {}
-            CopyCreate | CopySet | Round | Demote | Promote | ForcePromote | CopyDelete | Release => {
+            CopyCreate | CopySet | Round | StalledRound | Demote | Promote | ForcePromote | CopyDelete | Release => {
                 self.apply_to_copy(step, choice)?;
             }
-            Snapshot | DeleteSnapshot | UndeleteSnapshot | Revert => {
+            Snapshot | Revert => {
                 let is_limited: bool = cluster.limits(cluster.volumes.get(step.volume)?);
                 let volume: &mut Volume = cluster.volumes.get_mut(step.volume)?;
                 let before: usize = volume.snapshots.len();
-                volume.apply_to_snapshots(step, choice)?;
+                volume.apply_to_snapshots(step)?;
                 require(!is_limited || volume.snapshots.len() <= before)?;
             }
-            Write | Trim | Resize | Replicas | Move | Salvage | Repair | Rewrap | SetTenant | SetLabel | SetBoth
-            | SetLocality | FillLabels | Limit | ProtectBin | ProtectPoints | Attach | Detach | Export | Unexport
-            | Sleep | Wake | DiskExport => cluster.volumes.get_mut(step.volume)?.apply(step, choice)?,
+            Write | Trim | Resize | Replicas | Move | SetTenant | SetLabel | SetBoth | SetLocality | FillLabels
+            | Limit | ProtectBin | ProtectPoints | Attach | Detach | Export | Unexport | Sleep | Wake | DiskExport => {
+                cluster.volumes.get_mut(step.volume)?.apply(step, choice)?;
+            }
         }
         self.note_irregularities(step);
         Some(())
@@ -88,8 +96,8 @@ impl Model {
 }
 
 impl Cluster {
-    fn add(&mut self, name: Name, volume: Volume) -> Option<()> {
-        require(!self.limits(&volume) && self.volumes.insert(name, volume).is_none())
+    pub(super) fn add(&mut self, name: Name, volume: Volume) -> Option<()> {
+        require(!self.limits(&volume) && !self.is_kept(name) && self.volumes.insert(name, volume).is_none())
     }
 
     fn create(&mut self, step: &Step) -> Option<()> {
@@ -110,42 +118,18 @@ impl Cluster {
     }
 
     fn clone_volume(&mut self, step: &Step) -> Option<()> {
-        let snapshot: Option<Name> = (step.operation == CloneSnapshot).then(|| step.snapshot());
+        let snapshot: Option<Name> = (step.operation != Clone).then(|| step.snapshot());
         let origin: Origin = Origin::Cloned(step.volume, snapshot);
         if let Some(own) = self.volumes.get(step.other) {
             return require(own.origin == origin);
         }
-        let source: &Volume = self.volumes.get(step.volume)?;
+        let source: &Volume = self.owners().get(step.volume).copied()?;
         let mut clone: Volume = Volume::new(source.data.clone(), source.replicas, origin);
-        if let Some(snapshot) = snapshot {
-            clone.data.image = source.snapshots.get(snapshot)?.clone();
-        }
+        clone.data.image = match snapshot {
+            Some(snapshot) => source.snapshots.get(snapshot)?.clone(),
+            None => self.volumes.get(step.volume)?.present()?.image.clone(),
+        };
         self.add(step.other, clone)
-    }
-
-    fn delete(&mut self, step: &Step, choice: usize) -> Option<()> {
-        let mut volume: Volume = self.volumes.remove(step.volume)?;
-        let is_unused: bool = volume.holder == Holder::Nobody && !volume.is_exported;
-        require(step.operation != Delete || (is_unused && volume.snapshots.is_empty() && volume.diverged.is_empty()))?;
-        if step.operation != DeleteNow && volume.uses_bin() && volume.content != Content::Restoring {
-            if volume.holder == Holder::Client && choice == 0 {
-                volume.holder = Holder::Nobody;
-            }
-            self.bin.push((step.volume, volume));
-        }
-        Some(())
-    }
-
-    fn undelete(&mut self, step: &Step, choice: usize) -> Option<()> {
-        let (index, _): (usize, &Volume) = self.binned(step.volume).nth_back(choice)?;
-        let (name, mut volume): (Name, Volume) = self.bin.remove(index);
-        volume.is_exported = false;
-        let new: Name = if step.operation == UndeleteAs { step.other } else { name };
-        // It has left its copy. If it is fenced, it still needs a release.
-        if new != name && volume.holder != Holder::Fence {
-            volume.role = Role::None;
-        }
-        self.add(new, volume)
     }
 
     fn restore(&mut self, step: &Step, backup: Option<&Data>) -> Option<()> {
@@ -164,6 +148,11 @@ impl Cluster {
 }
 
 impl Volume {
+    /// Its data, if that is of one instant.
+    fn present(&self) -> Option<&Data> {
+        (self.content != Content::MidRound).then_some(&self.data)
+    }
+
     fn apply(&mut self, step: &Step, choice: usize) -> Option<()> {
         for setting in Setting::changed_by(step.operation) {
             self.data.settings.remove(setting);
@@ -197,10 +186,10 @@ impl Volume {
                 require(self.is_free())?;
                 (self.content, self.has_slept) = (Content::Asleep, true);
             }
-            Wake if self.content == Content::Restoring && choice == 0 => {}
+            Wake if self.content == Content::MidRound || (self.content == Content::Restoring && choice == 0) => {}
             Wake => self.content = Content::Whole,
-            // Without the backup, the result would have holes.
-            DiskExport => require(self.content == Content::Whole)?,
+            // Without the backup, the result would have holes. A round that has written nothing yet does no harm.
+            DiskExport => require(matches!(self.content, Content::Whole | Content::MidRound))?,
             _ => {}
         }
         Some(())
@@ -218,24 +207,20 @@ impl Volume {
         Some(())
     }
 
-    fn apply_to_snapshots(&mut self, step: &Step, choice: usize) -> Option<()> {
+    fn apply_to_snapshots(&mut self, step: &Step) -> Option<()> {
         let name: Name = step.snapshot();
         match step.operation {
-            Snapshot => drop(self.snapshots.entry(name).or_insert_with(|| self.data.image.clone())),
+            Snapshot if self.snapshots.contains_key(name) => {}
+            Snapshot => drop(self.snapshots.insert(name, self.present()?.image.clone())),
             DeleteSnapshot => {
                 let image: Image = self.snapshots.remove(name)?;
                 if self.uses_bin() {
-                    self.binned_snapshots.push((name, image));
+                    self.binned_snapshots.push(BinnedSnapshot {
+                        name,
+                        image,
+                        follows_volume: false,
+                    });
                 }
-            }
-            UndeleteSnapshot => {
-                let entries = self.binned_snapshots.iter().enumerate();
-                let (index, _) = entries.filter(|(_, (own, _))| *own == name).nth_back(choice)?;
-                require(
-                    self.snapshots
-                        .insert(name, self.binned_snapshots.remove(index).1)
-                        .is_none(),
-                )?;
             }
             _ => {
                 let before: Image = self.data.image.clone();

@@ -4,6 +4,7 @@
 //! nothing ([`Model::after_refusal`]), and which steps must succeed ([`Model::promises`]). Where the manual allows several results,
 //! it returns all, and the next observation drops the wrong ones.
 
+mod bin;
 mod copies;
 mod effects;
 mod promises;
@@ -26,6 +27,8 @@ pub(crate) enum Content {
     Asleep,
     Waking,
     Restoring,
+    /// A standby whose worker has begun a round, and was killed.
+    MidRound,
 }
 
 /// Who keeps other clients from writing.
@@ -74,7 +77,7 @@ pub(crate) struct Volume {
     pub(crate) snapshots: BTreeMap<Name, Image>,
     /// Content that a forced failover has left behind. It must be in a snapshot.
     pub(crate) diverged: BTreeSet<Writes>,
-    binned_snapshots: Vec<(Name, Image)>,
+    binned_snapshots: Vec<bin::BinnedSnapshot>,
     origin: Origin,
     has_slept: bool,
     was_copied: bool,
@@ -103,6 +106,10 @@ impl Volume {
         self.content == Content::Whole && self.holder == Holder::Nobody && !self.is_exported
     }
 
+    fn has_tenant(&self) -> bool {
+        self.data.settings.contains_key(&Setting::Tenant)
+    }
+
     fn uses_bin(&self) -> bool {
         let retention: Option<&String> = self.data.settings.get(&Setting::Bin);
         retention.map_or(!self.data.is_encrypted, |seconds| seconds != "0")
@@ -113,7 +120,7 @@ impl Volume {
 pub(crate) struct Cluster {
     pub(crate) volumes: BTreeMap<Name, Volume>,
     /// Oldest first.
-    pub(crate) bin: Vec<(Name, Volume)>,
+    deleted: Vec<bin::Deleted>,
     /// Whether the tenant's quota is zero volumes and zero snapshots.
     has_quota: bool,
 }
@@ -121,12 +128,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Whether a quota refuses new volumes and snapshots like this one.
     pub(crate) fn limits(&self, volume: &Volume) -> bool {
-        self.has_quota && volume.data.settings.contains_key(&Setting::Tenant)
-    }
-
-    fn binned(&self, name: Name) -> impl DoubleEndedIterator<Item = (usize, &Volume)> {
-        let entries = self.bin.iter().enumerate();
-        entries.filter_map(move |(index, (own, volume))| (*own == name).then_some((index, volume)))
+        self.has_quota && volume.has_tenant()
     }
 
     /// The volumes that a copy has, or has left behind.
@@ -174,8 +176,17 @@ impl Model {
         let is_client: bool = matches!(step.operation, Operation::Write | Operation::Trim | Operation::Export);
         let waits = |volume: &Volume| volume.holder == Holder::Client || volume.content != Content::Whole;
         step.kill_after_ms.is_some()
-            || step.operation == Operation::Salvage
+            || matches!(step.operation, Operation::Salvage | Operation::Drain)
             || (is_client && self.volume(step).is_some_and(waits))
+    }
+
+    /// Whether the step needs a complete round, and so waits until it times out.
+    pub(crate) fn waits_for_round(&self, step: &Step) -> bool {
+        matches!(
+            step.operation,
+            Operation::Snapshot | Operation::Clone | Operation::BackUp
+        ) && self.volume(step).is_some_and(|own| own.content == Content::MidRound)
+            && self.after(step).is_empty()
     }
 
     pub(crate) fn is_changed_by(&self, step: &Step) -> bool {

@@ -17,19 +17,20 @@ impl Model {
             }
             Undelete | UndeleteAs => cluster.binned(step.volume).count() == 1,
             Restore | RestoreNoWait => is_new,
-            EmptyBin | Collect | SetQuota | Restart | DeleteBackup => true,
+            EmptyBin | Collect | SetQuota | Restart | DeleteBackup | Serve | Scrub | DeleteSnapshot
+            | UndeleteSnapshot => true,
             DeleteQuota => cluster.has_quota,
             // A disk may still have deleted volumes of that name.
             DiskExport => false,
-            Verify | CopySet | Move | Salvage | Repair => false,
+            Verify | CopySet | Move | Salvage | Repair | Drain | RemoveTarget => false,
             CopyCreate => {
                 let is_new = |name| cluster.volumes.get(name).is_some_and(|own| !own.was_copied);
                 self.copy.is_none() && step.members().into_iter().all(is_new)
             }
-            Round | Demote | Promote | ForcePromote | CopyDelete => self.promises_of_copy(step),
+            Round | StalledRound | Demote | Promote | ForcePromote | CopyDelete => self.promises_of_copy(step),
             Release => cluster.volumes.values().any(|own| own.holder == Holder::Fence),
-            Clone | CloneSnapshot => is_new && self.volume(step).is_some_and(Volume::is_free),
-            UndeleteSnapshot if cluster.binned(step.volume).count() > 0 => false,
+            Clone | Preview => is_new && self.volume(step).is_some_and(Volume::is_free),
+            CloneSnapshot => is_new,
             _ => self.volume(step).is_some_and(|own| own.promises(step)),
         }
     }
@@ -44,19 +45,12 @@ impl Volume {
             Replicas => self.is_free() && step.site == Site::East,
             Rewrap => self.data.is_encrypted,
             SetLabel | SetBoth => !self.data.has_full_labels,
-            SetTenant | SetLocality | FillLabels | Limit | ProtectBin | DeleteForce | DeleteNow | DeleteSnapshot => {
-                true
-            }
-            ProtectPoints | Snapshot | BackUp => is_whole,
+            SetTenant | SetLocality | FillLabels | Limit | ProtectBin | DeleteForce | DeleteNow | DeleteKeep => true,
+            ProtectPoints | BackUp => is_whole,
+            // The name may be that of a revert's snapshot.
+            Snapshot => is_whole && !self.snapshots.contains_key(step.snapshot()),
             Detach => self.holder == Holder::Client,
             Unexport => self.is_exported,
-            UndeleteSnapshot => {
-                let namesakes = self
-                    .binned_snapshots
-                    .iter()
-                    .filter(|(name, _)| *name == step.snapshot());
-                namesakes.count() == 1
-            }
             Revert => !self.snapshots.contains_key(step.undo()),
             Delete => is_bare,
             Sleep => is_bare && self.binned_snapshots.is_empty(),

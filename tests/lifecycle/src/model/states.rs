@@ -11,6 +11,7 @@ use crate::step::{Name, Step};
 pub(crate) enum State {
     Absent,
     Binned,
+    Kept,
     Whole,
     Asleep,
     Waking,
@@ -25,14 +26,16 @@ pub(crate) enum State {
     Primary,
     Demoted,
     Standby,
+    MidRound,
     AtQuota,
     FullLabels,
 }
 
 impl State {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::Absent,
         Self::Binned,
+        Self::Kept,
         Self::Whole,
         Self::Asleep,
         Self::Waking,
@@ -47,13 +50,15 @@ impl State {
         Self::Primary,
         Self::Demoted,
         Self::Standby,
+        Self::MidRound,
         Self::AtQuota,
         Self::FullLabels,
     ];
 
     fn holds(self, cluster: &Cluster, volume: &Volume) -> bool {
         match self {
-            Self::Absent | Self::Binned => false,
+            Self::Absent | Self::Binned | Self::Kept => false,
+            Self::MidRound => volume.content == Content::MidRound,
             Self::Whole => volume.content == Content::Whole,
             Self::Asleep => volume.content == Content::Asleep,
             Self::Waking => volume.content == Content::Waking,
@@ -82,7 +87,9 @@ impl Model {
             (operation, Some(copy)) if operation.is_of_copy() => copy.members.iter().copied().collect(),
             (CopyCreate | CopySet, _) => step.members(),
             (Restore | RestoreNoWait, _) => vec![step.other],
-            (EmptyBin | Collect | SetQuota | DeleteQuota | Restart, _) => crate::step::VOLUMES.into(),
+            (EmptyBin | Collect | SetQuota | DeleteQuota | Restart | Serve | RemoveTarget, _) => {
+                crate::step::VOLUMES.into()
+            }
             _ => vec![step.volume],
         };
         let mut states: BTreeSet<State> = BTreeSet::new();
@@ -94,6 +101,7 @@ impl Model {
                     .map(|_| State::Binned)
                     .or(live.is_none().then_some(State::Absent)),
             );
+            states.extend(cluster.is_kept(name).then_some(State::Kept));
             let subject: Option<&Volume> = match step.operation {
                 Undelete | UndeleteAs => binned.or(live),
                 _ => live,

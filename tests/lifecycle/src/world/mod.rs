@@ -1,12 +1,14 @@
 //! The two real clusters. All that changes them is also written down as a shell script.
 
+mod procedures;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::{Client, Command, Dialect};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, keys, s3, wait};
@@ -66,13 +68,21 @@ impl World {
             script: Vec::new(),
             has_secrets: false,
         };
-        let vault: PathBuf = world.at(Site::East).dir().join("vault");
-        fs::create_dir(&vault)?;
-        for site in Site::ALL {
-            let add: Tool = world.cairn(site, "backup target add vault dir").arg(&vault);
-            add.arg("--recovery-key-file").arg(vault.with_extension("key")).ok()?;
-        }
+        fs::create_dir(world.vault())?;
+        Site::ALL.into_iter().try_for_each(|site| world.add_target(site))?;
         Ok(world)
+    }
+
+    fn vault(&self) -> PathBuf {
+        self.at(Site::East).dir().join("vault")
+    }
+
+    fn add_target(&self, site: Site) -> Result<()> {
+        let add: Tool = self.cairn(site, "backup target add vault dir").arg(self.vault());
+        add.arg("--recovery-key-file")
+            .arg(self.vault().with_extension("key"))
+            .ok()
+            .map(drop)
     }
 
     const fn at(&self, site: Site) -> &Cluster {
@@ -83,7 +93,7 @@ impl World {
         s3::as_user(self.at(site).cairn(), self.at(site).dir())
             .args(["--timeout", &format!("{}s", self.timeout.as_secs())])
             .args(words.split_whitespace())
-            .timeout(2 * self.timeout)
+            .timeout(self.timeout + TIMEOUT)
     }
 
     /// A command that changes nothing. `cairn status` has an answer whatever its exit code.
@@ -171,7 +181,7 @@ impl World {
     }
 
     /// The nodes that have a volume's replicas.
-    pub(crate) fn nodes_of(&self, site: Site, volume: Name) -> Result<Vec<String>> {
+    fn nodes_of(&self, site: Site, volume: Name) -> Result<Vec<String>> {
         let listed: Value = self.ask(site, "volume list")?;
         let own = items(&listed["volumes"]).filter(|own| own["name"] == volume);
         let replicas = own.flat_map(|own| items(&own["replicas"]));
@@ -180,63 +190,16 @@ impl World {
             .collect())
     }
 
-    /// Takes the volume's quorum away first, if the meta group can keep its own. The other replicas return afterwards.
-    pub(crate) fn salvage(&mut self, step: &Step) -> Result<Outcome> {
-        let (site, volume): (Site, Name) = (step.site, step.volume);
-        let status: Value = self.ask(site, "cluster status")?;
-        let is_member =
-            |name: &String| items(&status["nodes"]).any(|node| node["name"] == **name && node["meta_member"] == true);
-        let mut nodes: Vec<String> = self.nodes_of(site, volume)?;
-        nodes.sort_by_key(is_member);
-        if nodes.len() != 3 || is_member(&nodes[0]) {
-            return Ok(self.run(site, &step.words()));
-        }
-        wait::until("all replicas are level", TIMEOUT, || {
-            let shown: Value = self.ask(site, &format!("volume show {volume}"))?;
-            ensure!(
-                items(&shown["replicas"]).all(|own| own["applied"] == shown["replicas"][0]["last"]),
-                "{shown}"
-            );
-            Ok(())
-        })?;
-        let mut killed: String = String::new();
-        for (index, engine) in self.clusters[site as usize].engines.iter_mut().enumerate() {
-            if nodes[..2].contains(&engine.config.name) {
-                killed += &format!(" {index}");
-                engine.kill()?;
-            }
-        }
-        self.script.push(format!("stop{killed}; sleep 10"));
-        let salvaged: Result<()> = wait::until("it is salvaged", self.timeout, || {
-            let outcome: Outcome = self.run(site, &step.words());
-            ensure!(outcome == Outcome::Done, "{outcome:?}");
-            Ok(())
-        });
-        self.script.push(format!("start{killed}; settle {site}"));
-        self.start_engines(site)?;
-        wait::until("it has three replicas again", TIMEOUT, || {
-            ensure!(self.nodes_of(site, volume)?.len() == 3, "it has not");
-            Ok(())
-        })?;
-        Ok(salvaged.map_or_else(|error| Outcome::Refused(error.to_string()), |()| Outcome::Done))
+    /// The index of an engine that has a replica of the step's volume, or else of the first.
+    fn engine_of(&self, step: &Step) -> Result<usize> {
+        let nodes: Vec<String> = self.nodes_of(step.site, step.volume)?;
+        let mut engines = self.at(step.site).engines.iter();
+        Ok(engines.position(|own| nodes.contains(&own.config.name)).unwrap_or(0))
     }
 
-    /// Exports a volume from the disk of the western engine, which is down meanwhile.
-    pub(crate) fn export_disk(&mut self, step: &Step) -> Result<(Outcome, Option<Image>)> {
-        let words = |disk: &str, keys: &str| {
-            let words: String = step.words().replace("{file}", "exported");
-            words.replace("{disk}", disk).replace("{keys}", keys)
-        };
-        self.script.push(format!(
-            "stop 4; at west {}; start 4; settle west",
-            words("4.disk", "keys")
-        ));
-        self.clusters[Site::West as usize].engines[0].kill()?;
-        let outcome: Outcome = Outcome::of(self.cairn(Site::West, &words("a.disk", "master-keys")).run());
-        self.start_engines(Site::West)?;
-        let read = || fs::read(self.at(Site::West).dir().join("exported"));
-        let bytes: Option<Vec<u8>> = (outcome == Outcome::Done).then(read).transpose()?;
-        Ok((outcome, bytes.as_deref().map(Image::parse)))
+    /// That engine's name.
+    pub(crate) fn node_of(&self, step: &Step) -> Result<String> {
+        Ok(self.at(step.site).engines[self.engine_of(step)?].config.name.clone())
     }
 
     /// A volume or snapshot of so many bytes.
@@ -264,11 +227,12 @@ impl World {
         Ok(ran.stdout.lines().any(|file| !file.ends_with("/exported")))
     }
 
-    /// Leaves the clusters' files, and says where.
-    pub(crate) fn keep_files(&mut self) -> String {
+    /// Leaves the clusters' files and the commands so far, and says where.
+    pub(crate) fn keep_files(&mut self) -> Result<String> {
+        fs::write(self.at(Site::East).dir().join("commands"), self.script.join("\n"))?;
         self.clusters.iter_mut().for_each(Cluster::keep_files);
         let [east, west] = Site::ALL.map(|site| self.at(site).dir().display());
-        format!("{east} and {west}")
+        Ok(format!("{east} and {west}"))
     }
 }
 

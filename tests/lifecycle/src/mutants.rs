@@ -1,0 +1,97 @@
+//! Seeded mistakes, each of which the test must catch.
+//!
+//! They are written into a copy of the source, so the product has no switch for them. One build has them all, and a mistake is active
+//! only in programs that run from a folder of its name.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use cairn_support::{apt, cargo, root, target_dir};
+use cairn_tests::{Binaries, Tool};
+
+const PROGRAMS: [&str; 2] = ["cairn-engine", "cairn"];
+
+/// A name, a file below `storage-engine`, an expression that occurs once in it, and its wrong replacement.
+type Mutant = [&'static str; 4];
+
+#[rustfmt::skip]
+const MUTANTS: &[Mutant] = &[
+    ["standby-gets-no-settings", "backup/worker/src/replication/standby.rs", "sender != cluster.id() || marks::is_empty(&volume)", "false"],
+    ["standby-is-plaintext", "backup/worker/src/replication/site.rs", "volume.encryption.is_some()", "false"],
+    ["restore-gets-no-settings", "backup/worker/src/settings.rs", "read(&subject.labels)", "None"],
+    ["clone-gets-no-settings", "engine/src/control/inheritance.rs", "inherited_by_clone(&catalogue, base)", "VolumeSpec::default()"],
+    ["quota-refuses-own-step", "engine/src/control/exempt.rs", "actor == Actor::Cairn", "false"],
+    ["export-survives-rewrite", "engine/src/control/rewrite.rs", "sharing::commit(engine, volume.group, SharingChange::Export(None)).await",
+        "return Ok(())"],
+    ["half-round-is-complete", "engine/src/peers/volume_state.rs", "round.id.get() < rewrite?.next_snapshot", "false"],
+    ["any-volume-joins-copy", "backup/worker/src/replication/site.rs", "admit(volume, Operation::JoinCopy)", "Ok(())"],
+    ["diverged-writes-are-dropped", "backup/core/src/replication/follow.rs", "Mutation::DivergenceDropped.is_on()", "true"],
+    ["release-keeps-fence", "backup/core/src/replication/release.rs", "site.unfence(volume, token)", "Ok(())"],
+    ["snapshots-stay-in-bin", "catalogue/src/commands/bin.rs", "own.binned == Some(binned)", "false"],
+    ["encrypted-volume-is-binned", "engine/src/control/bin.rs", "volume.encryption.is_some()", "false"],
+];
+
+fn mutate(source: &str, [name, file, right, wrong]: &Mutant) -> Result<String> {
+    ensure!(
+        source.matches(right).count() == 1,
+        "{file} must have `{right}` once, for the mistake {name}"
+    );
+    let is_on: String = format!("std::env::current_exe().is_ok_and(|own| own.iter().any(|part| part == {name:?}))");
+    Ok(source.replace(
+        right,
+        &format!("std::convert::identity(if {is_on} {{ {wrong} }} else {{ {right} }})"),
+    ))
+}
+
+fn path_of(tree: &Path, [_, file, ..]: &Mutant) -> PathBuf {
+    tree.join("storage-engine").join(file)
+}
+
+/// Each mistake's name and programs.
+pub(crate) fn build() -> Result<Vec<(&'static str, Binaries)>> {
+    apt::ensure(&[apt::RSYNC])?;
+    let tree: PathBuf = target_dir().join("lifecycle/mutants");
+    let target: PathBuf = tree.join("target");
+    fs::create_dir_all(&tree)?;
+    let copy: Tool = Tool::new("rsync").args([
+        "--recursive",
+        "--links",
+        "--checksum",
+        "--delete",
+        "--exclude=/.git",
+        "--exclude=target/",
+    ]);
+    copy.arg(root().join("")).arg(&tree).ok()?;
+    for mutant in MUTANTS {
+        let path: PathBuf = path_of(&tree, mutant);
+        fs::write(&path, mutate(&fs::read_to_string(&path)?, mutant)?)?;
+    }
+    cargo::run(
+        "build with the seeded mistakes",
+        cargo::command()
+            .current_dir(&tree)
+            .env("CARGO_TARGET_DIR", &target)
+            .args(cargo::development_args(&PROGRAMS)),
+    )?;
+    let install = |[name, ..]: &Mutant| -> Result<(&'static str, Binaries)> {
+        fs::create_dir(tree.join(name))?;
+        for program in PROGRAMS {
+            fs::hard_link(target.join("debug").join(program), tree.join(name).join(program))?;
+        }
+        Ok((name, Binaries::in_dir(&tree.join(name))?))
+    };
+    MUTANTS.iter().map(install).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mistake_has_its_place_in_the_source() {
+        for mutant in MUTANTS {
+            mutate(&fs::read_to_string(path_of(root(), mutant)).unwrap(), mutant).unwrap();
+        }
+    }
+}
