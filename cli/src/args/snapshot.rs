@@ -108,7 +108,7 @@ pub struct SnapshotCreateArgs {
     #[arg(value_name = "VOLUME", required = true)]
     pub volumes: Vec<String>,
     /// Name of the snapshot: 1 to 253 characters from a-z, 0-9, '-', '.' and '_', unique within the volume
-    #[arg(long)]
+    #[arg(long, value_parser = super::values::parse_snapshot_name)]
     pub name: String,
     /// Return as soon as the cluster has accepted the snapshot; the command always waits for a group snapshot
     #[arg(long)]

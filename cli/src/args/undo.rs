@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::settings::{Protect, SettingFlags};
-use super::values::parse_period;
+use super::values::{parse_period, parse_snapshot_name};
 
 /// `cairn bin …`
 #[derive(Subcommand, Debug)]
@@ -36,7 +36,7 @@ pub struct UndeleteArgs {
     #[arg(long)]
     pub id: Option<u64>,
     /// Bring it back under another name
-    #[arg(long = "as", value_name = "NAME")]
+    #[arg(long = "as", value_name = "NAME", value_parser = parse_snapshot_name)]
     pub new_name: Option<String>,
 }
 
@@ -73,7 +73,7 @@ pub struct RevertArgs {
     #[arg(long, group = "mode", conflicts_with = "to")]
     pub cancel: bool,
     /// The name for the snapshot of the present content. With the same name again, the command only waits, and fails if the volume was attached since
-    #[arg(long, value_name = "NAME", conflicts_with = "mode")]
+    #[arg(long, value_name = "NAME", conflicts_with = "mode", value_parser = parse_snapshot_name)]
     pub undo_snapshot: Option<String>,
 }
 

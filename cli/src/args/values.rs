@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_api::reserved::Owner;
 use cairn_api::spec::syntax::{Size, Syntax as _};
 use cairn_api::units::{ByteSize, parse_time};
 
@@ -102,6 +103,14 @@ pub fn parse_engine(text: &str) -> Result<String, String> {
             Ok(port) if port != 0 => Ok(format!("{host}:{port}")),
             _ => Err(refuse()),
         },
+    }
+}
+
+/// The name for a user's snapshot. Under one that is reserved, a worker would take the snapshot for its own.
+pub(super) fn parse_snapshot_name(text: &str) -> Result<String, String> {
+    match Owner::of(text) {
+        Owner::User => Ok(text.to_owned()),
+        _ => Err("names of this form are reserved for backups and copies: choose another".to_owned()),
     }
 }
 

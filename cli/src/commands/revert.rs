@@ -34,7 +34,24 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         let doing: String = format!("cannot keep {name}@{}, which its backup or copy will delete", plan.to);
         context.require(Feature::History, &doing).await?;
     }
-    if args.keep || args.preview.is_some() {
+    let new: Option<String> = args.preview.as_deref().map(|new| match new {
+        "" => format!("{name}-preview"),
+        new => new.to_owned(),
+    });
+    // The clone's refusal would leave the snapshot behind.
+    if let Some(new) = new.as_deref().filter(|_| plan.is_point)
+        && let Ok(there) = context.volume(new).await
+        && there
+            .origin
+            .is_none_or(|origin| origin.name != format!("{name}@{}", plan.to))
+    {
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!("volume '{new}' exists"),
+            "name another with --preview",
+        ));
+    }
+    if args.keep || new.is_some() {
         revert::keep(&context.engines, name, &plan).await?;
         remark(&format!(
             "The moment {} is the snapshot {name}@{}.",
@@ -42,7 +59,7 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
             plan.to
         ));
     }
-    if let Some(new) = &args.preview {
+    if let Some(new) = &new {
         return preview(&context.renewed(), name, plan.to, new).await;
     }
     let planned: RevertView = RevertView::new(name, &plan, None);
@@ -106,16 +123,11 @@ async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) 
     Ok(())
 }
 
-async fn preview(context: &Context, source: &str, snapshot: String, new: &str) -> Result<(), CliError> {
-    let name: String = if new.is_empty() {
-        format!("{source}-preview")
-    } else {
-        new.to_owned()
-    };
+async fn preview(context: &Context, source: &str, snapshot: String, name: &str) -> Result<(), CliError> {
     let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
         source_volume: source.to_owned(),
         source_snapshot: snapshot,
-        ..VolumeSpec::default().creation(&name, &VolumeSpec::default())
+        ..VolumeSpec::default().creation(name, &VolumeSpec::default())
     };
     show(
         context,

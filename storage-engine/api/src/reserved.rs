@@ -41,7 +41,9 @@ impl Owner {
                     Self::Round
                 }
             }
-            [.., id] if snapshot.starts_with(DIVERGED_PREFIX) && is_hash(id, 8) => Self::Diverged,
+            ["diverged", epoch, id] if epoch.parse::<u64>().is_ok() && is_hash(id, 8) => Self::Diverged,
+            // From a release by abdf5d7. Eight digits are more likely a user's date.
+            ["diverged", id] if is_hash(id, 8) && id.parse::<u64>().is_err() => Self::Diverged,
             _ => Self::User,
         }
     }
@@ -67,6 +69,8 @@ mod tests {
             ("backup-0123abcd-0123456789abcdef", Owner::Backup),
             ("diverged-3-0123abcd", Owner::Diverged),
             ("diverged-0123abcd", Owner::Diverged),
+            ("diverged-20270103", Owner::User),
+            ("diverged-db-20270103", Owner::User),
             ("diverged-branch", Owner::User),
             ("copy-of-last-monday", Owner::User),
             ("backup-2027-01", Owner::User),

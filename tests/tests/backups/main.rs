@@ -1,6 +1,7 @@
 //! Backups of real volumes in a real S3 server and in directories, by the commands that people type.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod at_once;
 mod copies;
 mod csi;

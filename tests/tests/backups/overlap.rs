@@ -12,6 +12,14 @@ use serde_json::Value;
 use crate::gate::Gate;
 use crate::user::{MIB, alone, backup, json, listed, noisy, restores};
 
+#[derive(Clone, PartialEq, prost::Message)]
+struct CreateSnapshotRequest {
+    #[prost(string, tag = "1")]
+    volume: String,
+    #[prost(string, tag = "2")]
+    name: String,
+}
+
 /// Oldest first.
 fn snapshots(cluster: &Cluster) -> Result<Vec<String>> {
     let all: Value = cluster.json(&["snapshot", "list", "data"])?;
@@ -50,7 +58,12 @@ fn replace_during(
     let oldest: String = snapshots(cluster)?.remove(0);
     cluster.json(&["snapshot", "delete", &format!("data@{oldest}")])?;
     write(cluster, data, 0xee)?;
-    cluster.json(&["snapshot", "create", "data", "--name", &oldest])?;
+    // Only another worker can use that name.
+    let namesake: CreateSnapshotRequest = CreateSnapshotRequest {
+        volume: "data".to_owned(),
+        name: oldest,
+    };
+    crate::label::call(cluster, "CreateSnapshot", namesake)?;
     gate.release(true);
     Ok(worker.wait_with_output()?)
 }

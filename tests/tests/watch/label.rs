@@ -1,4 +1,4 @@
-//! Labels a volume as the operator does; no command can.
+//! Labels a volume as the operator does, and makes other calls that no command can.
 
 use std::collections::HashMap;
 
@@ -18,12 +18,16 @@ pub(crate) fn set(cluster: &Cluster, name: &str, key: &str, value: &str) -> Resu
         name: name.to_owned(),
         labels: [(key.to_owned(), value.to_owned())].into(),
     };
+    call(cluster, "UpdateVolume", request)
+}
+
+pub(crate) fn call(cluster: &Cluster, name: &str, request: impl prost::Message + 'static) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let address: String = format!("http://{}", cluster.engines[0].control_address());
         let mut grpc = tonic::client::Grpc::new(tonic::transport::Endpoint::from_shared(address)?.connect().await?);
         grpc.ready().await?;
         let (path, codec) = (
-            "/cairn.control.v1.Control/UpdateVolume".parse()?,
+            format!("/cairn.control.v1.Control/{name}").parse()?,
             tonic_prost::ProstCodec::<_, ()>::default(),
         );
         grpc.unary(tonic::Request::new(request), path, codec).await?;

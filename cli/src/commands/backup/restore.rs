@@ -31,7 +31,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             args,
         )?,
         Ok(there) if is_whole(&there) => return Err(taken(new)),
-        there => there.map_err(to_cli_error)?,
+        there => check_resumed(there.map_err(to_cli_error)?, &args.settings.0)?,
     };
     // The newest backup may have been another when this was begun, or be deleted by now.
     let is_meant = |Pin { backup, .. }: &Pin| {
@@ -73,6 +73,23 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         lost: LackingView::all(&manifest.lost),
     })?;
     lost::refuse(lack, lost::RESTORED)
+}
+
+/// Refuses to resume a restore with other settings than it began with.
+fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError> {
+    let mut lacking: VolumeSpec = named.changes_from(&VolumeSpec::from(&volume));
+    // These leave the choice to the cluster or the tenant.
+    lacking.key_name.take_if(|name| name.is_empty());
+    lacking.iops.take_if(|limit| limit.is_none());
+    lacking.bandwidth.take_if(|limit| limit.is_none());
+    if lacking.is_empty() {
+        return Ok(volume);
+    }
+    Err(CliError::new(
+        Kind::Conflict,
+        format!("volume '{}' exists, and does not have {lacking}", volume.name),
+        "resume its restore without those flags, or choose another name",
+    ))
 }
 
 pub(super) fn taken(name: &str) -> CliError {

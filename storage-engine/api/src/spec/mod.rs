@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::labels::OWN_PREFIX;
-pub use table::{SETTINGS, VolumeSpec};
+pub use table::{PLACEMENTS, SETTINGS, VolumeSpec};
 
 /// Before a label's key, among the names of settings.
 const LABEL_PREFIX: &str = "label:";

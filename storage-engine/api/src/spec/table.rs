@@ -93,3 +93,12 @@ settings! {
     /// The time without a client until it sleeps, such as 60d; 0 for never. This needs metering.
     sleep_after_s: Period = "sleep-after", Some("0s"), InPlace, Placement, Record, Immutable("sleepAfter");
 }
+
+/// The placement that a cluster may lack, in the order in which it is tried. Each group is inherited whole or not at all.
+pub const PLACEMENTS: [&[&str]; 5] = [
+    &["pool"],
+    &["zones"],
+    &["spread"],
+    &["cold-pool", "cold-after"],
+    &["sleep-target", "sleep-after"],
+];

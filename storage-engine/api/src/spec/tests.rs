@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Inheritance, Mutability, SETTINGS, VolumeSpec};
+use super::{Inheritance, Mutability, PLACEMENTS, SETTINGS, VolumeSpec};
 
 /// A value other than the default for each setting.
 const CHOSEN: &str = "size=1Gi pool=fast replicas=5 spread=strict zones=b,a locality=follow encrypted=true key-name=k \
@@ -62,6 +62,14 @@ fn a_request_refuses_what_a_stored_specification_skips() {
         assert!(refusal.contains(said), "{refusal}");
         assert!(VolumeSpec::read_known(words.split_once('=')).is_empty());
     }
+}
+
+#[test]
+fn every_placement_is_in_a_group_or_named_by_the_worker() {
+    let placements = SETTINGS.iter().filter(|own| own.inheritance == Inheritance::Placement);
+    let names = placements.map(|own| own.name);
+    let others: Vec<&str> = names.filter(|name| !PLACEMENTS.concat().contains(name)).collect();
+    assert_eq!(others, ["replicas", "key-name"]);
 }
 
 #[test]

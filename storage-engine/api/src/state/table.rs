@@ -53,7 +53,7 @@ table! {
             "in the middle of a round of its copy"
             "let `cairn copy run` complete that, or go back to the last complete round with `cairn copy release VOLUME`"
         WithoutRound  [No     No     No     Yes    Wait   Yes    No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
-            "without a complete round of its copy" "let `cairn copy run` apply one"
+            "without a complete round of its copy" "let `cairn copy run` apply one, or delete it with --force"
     }
     Role {
         None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]

@@ -2,7 +2,7 @@
 
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
-use cairn_api::spec::{Setting, VolumeSpec};
+use cairn_api::spec::{PLACEMENTS, Setting, VolumeSpec};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::placement::{self, PlacementRequest};
@@ -13,15 +13,6 @@ use super::terms;
 use crate::config::Config;
 use crate::peers::convert;
 use crate::state::Engine;
-
-/// What a cluster may lack, in the order in which it is tried. Each group is inherited whole or not at all.
-const OPTIONAL: [&[&str]; 5] = [
-    &["pool"],
-    &["zones"],
-    &["spread"],
-    &["cold-pool", "cold-after"],
-    &["sleep-target", "sleep-after"],
-];
 
 /// The settings of a creation. Both are empty for a request without `settings`.
 #[derive(Default)]
@@ -78,7 +69,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
 
 /// Adds each inherited setting that the cluster could honour if all its nodes were up. An outage must not cost a volume its placement.
 fn with_what_fits(config: &Config, catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec) -> VolumeSpec {
-    for names in OPTIONAL {
+    for names in PLACEMENTS {
         let is_meant = |setting: &Setting| names.contains(&setting.name);
         let more: VolumeSpec = spec.clone().or(&inherited.only(is_meant));
         let is_named: bool = spec.only(is_meant) != spec.only(|_| false);
@@ -131,19 +122,4 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
         "volume '{}' exists and differs: it does not have {differences} (`cairn volume set` changes settings)",
         volume.name
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_api::spec::{Inheritance, SETTINGS};
-
-    use super::OPTIONAL;
-
-    #[test]
-    fn every_placement_is_inherited_here_or_named_by_the_worker() {
-        let placements = SETTINGS.iter().filter(|own| own.inheritance == Inheritance::Placement);
-        let names = placements.map(|own| own.name);
-        let others: Vec<&str> = names.filter(|name| !OPTIONAL.concat().contains(name)).collect();
-        assert_eq!(others, ["replicas", "key-name"]);
-    }
 }

@@ -22,11 +22,12 @@ fn is_copied(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
     volume.policy.labels.contains_key(COPY) || catalogue.last_round(volume.group).is_some()
 }
 
-/// The content of a volume whose last rewrite has not ended with a round, provided that it is still fenced.
+/// The content of a volume whose last rewrite has not ended with a round, or that waits for its first, provided that it is still fenced.
 fn rewriting(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Content> {
-    let rewrite: &Rewrite = volume.policy.protection.rewrite.as_ref()?;
+    let rewrite: Option<&Rewrite> = volume.policy.protection.rewrite.as_ref();
     match catalogue.last_round(volume.group) {
-        Some(round) => (round.id.get() < rewrite.next_snapshot).then_some(Content::ApplyingRound),
+        Some(round) => (round.id.get() < rewrite?.next_snapshot).then_some(Content::ApplyingRound),
+        None if rewrite.is_none() && copies::holds_own_writes(&volume.policy.labels) => None,
         None => is_copied(catalogue, volume).then_some(Content::WithoutRound),
     }
 }

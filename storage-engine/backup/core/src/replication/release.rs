@@ -116,7 +116,7 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
             let only: BTreeSet<String> = [volume.clone()].into();
             // It may be a former primary's, with writes that nothing else has.
             if site.mark(volume)?.holding == Holding::Own {
-                site.cut(&only, &format!("{DIVERGED_PREFIX}{:.8}", site.new_id()?.to_string()))?;
+                site.cut(&only, &format!("{DIVERGED_PREFIX}0-{:.8}", site.new_id()?.to_string()))?;
             }
             delete_snapshots(site, volume, |name| name.ends_with(PARTIAL))?;
             site.cut(&only, &present)?;

@@ -15,6 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_api::control::Volume;
 use cairn_api::state::Operation;
 pub use cairn_backup_core::replication::{
     Journal, Member, Phase, Promotion, Replicator, Role, Rollback, Round, Settings, VolumeState, is_for_copy,
@@ -68,6 +69,23 @@ pub fn copies_in(cluster: &Cluster, target: &Target) -> Result<BTreeSet<String>>
         );
     })?;
     Ok(names)
+}
+
+/// A standby that has yet to take a volume may refuse it, for its name, size, placement or encryption. Its promotion would then fail.
+fn check_standby(volume: &Volume, rounds: &BTreeMap<String, Round>) -> Result<()> {
+    let fits = |member: &Member| member.shape.encrypted || volume.encryption.is_none();
+    // Without any round, the protocol refuses the demotion.
+    if rounds.is_empty()
+        || rounds
+            .values()
+            .any(|round| round.members.get(&volume.name).is_some_and(fits))
+    {
+        return Ok(());
+    }
+    Err(Error::Locked(format!(
+        "no standby has applied a round of volume '{}' yet: let `cairn copy run` do that in both clusters, or add --force",
+        volume.name
+    )))
 }
 
 /// The value of the label by which a volume is in a copy.
@@ -128,11 +146,15 @@ impl CopyWorker {
     pub fn demote(&self, force: bool) -> Result<()> {
         let role: Role = self.journal.role()?;
         if role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
-            for volume in &role.settings.volumes {
-                self.replicator().require_member(volume)?;
-                site::admit(&self.cluster.volume(volume)?, Operation::Demote)?;
+            let mut standbys: BTreeMap<String, Round> = self.journal.rounds()?;
+            standbys.remove(self.cluster.id());
+            for name in &role.settings.volumes {
+                self.replicator().require_member(name)?;
+                let volume: Volume = self.cluster.volume(name)?;
+                site::admit(&volume, Operation::Demote)?;
                 if !force {
-                    self.site.check_reserve(volume)?;
+                    self.site.check_reserve(name)?;
+                    check_standby(&volume, &standbys)?;
                 }
             }
         }

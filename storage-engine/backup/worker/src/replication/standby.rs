@@ -9,7 +9,7 @@
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::COPY_CONFIGURED;
-use cairn_api::spec::{Mutability, Setting, VolumeSpec};
+use cairn_api::spec::{Mutability, PLACEMENTS, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
 
@@ -106,15 +106,34 @@ pub(super) fn configure(
     {
         return Ok(());
     }
-    update(cluster, name, token, &change)?;
-    if becomes_configured {
-        cluster.label(name, [(COPY_CONFIGURED, "true")])?;
+    let updated: Result<()> = match update(cluster, name, token, &change) {
+        // Its own labels do not fit beside the primary's.
+        Err(Error::Invalid(_)) => update(
+            cluster,
+            name,
+            token,
+            &VolumeSpec {
+                labels: all.labels,
+                ..change
+            },
+        ),
+        updated => updated,
+    };
+    match updated {
+        Ok(()) if becomes_configured => cluster.label(name, [(COPY_CONFIGURED, "true")])?,
+        Err(Error::Unavailable(_) | Error::Conflict(_)) => return updated,
+        // A refused setting must not cost a round.
+        _ => {}
     }
-    for error in follow_placement(cluster, (name, token), &moved, own) {
+    for error in updated
+        .err()
+        .into_iter()
+        .chain(follow_placement(cluster, (name, token), &moved, own))
+    {
         if matches!(error, Error::Unavailable(_)) {
             return Err(error);
         }
-        tracing::warn!(volume = name, %error, "a standby volume keeps its placement, although its primary's has changed");
+        tracing::warn!(volume = name, %error, "a standby volume lacks a setting of its primary");
     }
     Ok(())
 }
@@ -152,7 +171,11 @@ fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Res
 fn follow_placement(cluster: &Cluster, (name, token): (&str, u64), moved: &VolumeSpec, own: &Placement) -> Vec<Error> {
     let doing: String = format!("cannot place standby volume '{name}' like its primary");
     let in_place: VolumeSpec = moved.only(|setting| setting.mutability == Mutability::InPlace);
-    let mut errors: Vec<Error> = Vec::from_iter(update(cluster, name, token, &in_place).err());
+    let groups = PLACEMENTS.map(|names| in_place.only(|setting| names.contains(&setting.name)));
+    let mut errors: Vec<Error> = groups
+        .iter()
+        .filter_map(|group| update(cluster, name, token, group).err())
+        .collect();
     if let Some(replicas) = moved.replicas.filter(|_| own.replicas.is_none()) {
         let request: api::SetReplicasRequest = api::SetReplicasRequest {
             name: name.to_owned(),

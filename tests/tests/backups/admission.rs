@@ -1,0 +1,88 @@
+//! A procedure is refused before its first step or not at all, and a success means that its result holds.
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::wait;
+
+use crate::sites::{TIMEOUT, with_sites};
+use crate::user::{MIB, add_vault, alone, cairn, noisy, refused, typed};
+
+#[test]
+fn a_standbys_own_label_does_not_stop_a_failover() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        typed(
+            west.cluster,
+            "volume create data --size 8MiB --replicas 1 --label site=west",
+        )?;
+        let labels: Vec<String> = (0..16).map(|number| format!("--label key{number}=x")).collect();
+        typed(east.cluster, &format!("volume set data --bin 9d {}", labels.join(" ")))?;
+        let written: u64 = east.load(10)?.stop();
+        east.round().and_then(|_| west.round())?;
+        east.ok("demote s3/shop")?;
+        west.ok("promote s3/shop")?;
+        ensure!(west.last()? == written && west.cluster.volume("data")?["bin_s"] == 9 * 86_400);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standby_gets_no_snapshot_before_its_first_round() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        noisy(west.cluster, "wal", MIB)?;
+        east.round()?;
+        ensure!(west.round().is_err());
+        wait::until("the snapshot is refused", TIMEOUT, || {
+            let words = "--timeout 2s snapshot create data --name zeros".split(' ');
+            refused(west.cluster.cairn().args(words), 5, &["without a complete round"])
+        })
+    })
+}
+
+#[test]
+fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.round().and_then(|_| west.round())?;
+        noisy(east.cluster, "x", MIB)?;
+        east.ok("set s3/shop data wal x")?;
+        refused(
+            east.copy("demote s3/shop"),
+            6,
+            &["no standby has applied a round of volume 'x'"],
+        )?;
+        typed(east.cluster, "volume delete x --force")?;
+        refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
+        east.load(1)?.stop();
+        east.ok("set s3/shop data wal")?;
+        east.ok("demote s3/shop").map(drop)
+    })
+}
+
+#[test]
+fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        typed(cluster, "backup create data --to vault")?;
+        typed(cluster, "backup restore vault/data new --bin 7d --no-wait")?;
+        refused(
+            cairn(cluster, "backup restore vault/data new --encrypted true"),
+            4,
+            &["encrypted 'true'"],
+        )?;
+        typed(cluster, "backup restore vault/data new --bin 7d")?;
+
+        let snapshots = || typed(cluster, "snapshot list data").map(|listed| listed["snapshots"].clone());
+        let of_backup: String = snapshots()?[0]["name"].as_str().unwrap_or_default().to_owned();
+        refused(
+            cairn(cluster, &format!("volume revert data --to {of_backup} --preview new")),
+            4,
+            &["'new'"],
+        )?;
+        ensure!(snapshots()?[1].is_null());
+        refused(
+            cairn(cluster, &format!("snapshot create new --name {of_backup}")),
+            2,
+            &["reserved"],
+        )
+    })
+}
