@@ -2,7 +2,7 @@
 
 use cairn_api::control as api;
 use cairn_api::spec::{Mutability, VolumeSpec};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::parameters::{attributes, scaled_limits};
 use super::{ControllerService, required};
@@ -23,33 +23,47 @@ impl ControllerService {
             let set = |mut client: Client, request| async move { client.set_replicas(request).await };
             self.engines.call(request, set).await
         };
-        // Either pool may have too few nodes for the larger number: replicas go before a move, and come after it.
-        let is_fewer = |count: &u32| usize::try_from(*count).is_ok_and(|count| count < there.replicas.len());
-        if let Some(replicas) = changed.replicas.filter(is_fewer) {
-            count(replicas).await?;
-        }
-        // The moves are placed by the new spread.
-        if changed.pool.is_some() || changed.replicas.is_some() {
-            self.update(&there, &changed.only(|setting| setting.name == "spread"))
-                .await?;
-        }
-        if let Some(pool) = changed.pool.clone().filter(|pool| *pool != there.pool) {
-            let request = api::MoveVolumeRequest {
-                name: there.name.clone(),
-                pool,
-                ..api::MoveVolumeRequest::default()
-            };
-            let start = |mut client: Client, request| async move { client.move_volume(request).await };
-            self.engines.call(request, start).await.map_err(after_upgrade)?;
-        }
-        if let Some(replicas) = changed.replicas.filter(|count| !is_fewer(count)) {
-            count(replicas).await?;
-        }
+        // First, since the moves are placed by the new spread, and a refusal must not leave fewer replicas.
         self.update(
             &there,
             &changed.only(|setting| setting.mutability == Mutability::InPlace),
         )
-        .await
+        .await?;
+        if let Some(pool) = changed.pool.as_ref().filter(|pool| **pool != there.pool) {
+            let is_fewer = |count: &u32| usize::try_from(*count).is_ok_and(|count| count < there.replicas.len());
+            match (self.move_to(&there, pool).await, changed.replicas.filter(is_fewer)) {
+                // The pool may have the nodes, the space or the quota only for the smaller number.
+                (Err(status), Some(fewer))
+                    if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted) =>
+                {
+                    count(fewer).await?;
+                    self.move_to(&there, pool).await?;
+                }
+                (moved, _) => moved?,
+            }
+        }
+        match changed.replicas {
+            Some(replicas) => count(replicas).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn move_to(&self, volume: &api::Volume, pool: &str) -> Result<(), Status> {
+        let request: api::MoveVolumeRequest = api::MoveVolumeRequest {
+            name: volume.name.clone(),
+            pool: pool.to_owned(),
+            ..api::MoveVolumeRequest::default()
+        };
+        let start = |mut client: Client, request| async move { client.move_volume(request).await };
+        self.engines
+            .call(request, start)
+            .await
+            .map(drop)
+            .map_err(|status| match status.code() {
+                // It is the pool that is missing. In CSI, that code says that the volume is.
+                Code::NotFound => Status::invalid_argument(status.message()),
+                _ => after_upgrade(status),
+            })
     }
 
     /// Sets the limits for each GiB for this size, and returns the size.

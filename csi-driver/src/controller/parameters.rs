@@ -95,7 +95,7 @@ impl Parameters {
     /// `INVALID_ARGUMENT` for one that does not exist, with those that do, and for a value that is none, with what it may be.
     pub(crate) fn read(given: &HashMap<String, String>) -> Result<Self, Status> {
         let mut parameters: Self = Self {
-            spec: VolumeSpec::defaults(),
+            spec: VolumeSpec::defaults().only(|setting| setting.parameter != Parameter::Absent),
             ..Self::default()
         };
         own(given).try_for_each(|(name, value)| parameters.set(name, value))?;
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(
             read.spec.to_string(),
             "pool 'fast', replicas '1', spread 'strict', zones 'a,b', locality 'follow', encrypted 'true', key-name 'k', \
-             iops '5000', bandwidth '209715200', burst '100ms', iops-per-gib '50,5000', bandwidth-per-gib '1048576,209715200', \
+             iops '5000', bandwidth '209715200', iops-per-gib '50,5000', bandwidth-per-gib '1048576,209715200', \
              sector-size '512', bin '0s', points 'true', tenant 'shop', cold-pool 'hdd', cold-after '14d', sleep-target 'vault', \
              sleep-after '60d'"
         );

@@ -45,18 +45,20 @@ pub struct ParseSizeError {
 
 const BINARY_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 /// Without the `B` that may follow them.
-const PREFIXES: [(&str, u128); 11] = [
+const PREFIXES: [(&str, u128); 13] = [
     ("", 1),
     ("k", 1000),
     ("M", 1000_u128.pow(2)),
     ("G", 1000_u128.pow(3)),
     ("T", 1000_u128.pow(4)),
     ("P", 1000_u128.pow(5)),
+    ("E", 1000_u128.pow(6)),
     ("Ki", 1 << 10),
     ("Mi", 1 << 20),
     ("Gi", 1 << 30),
     ("Ti", 1 << 40),
     ("Pi", 1 << 50),
+    ("Ei", 1 << 60),
 ];
 /// The suffix of Kubernetes' smallest quantities.
 pub const MILLI: &str = "m";
@@ -72,6 +74,9 @@ pub fn thousandths(text: &str) -> Option<u128> {
             PREFIXES.iter().find(|(own, _)| *own == prefix)?.1 * 1000
         }
     };
+    // The API server keeps an exponent as it was written.
+    let (number, exponent): (&str, &str) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let factor: u128 = factor.checked_mul(10_u128.checked_pow(exponent.parse().ok()?)?)?;
     let (whole, fraction): (&str, &str) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
     let divisor: u128 = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let digits: u128 = [whole, fraction].concat().parse().ok().filter(|_| !whole.is_empty())?;
@@ -163,6 +168,8 @@ mod tests {
             ("1.5Gi", 3 << 29),
             ("1.5 GiB", 3 << 29),
             ("500M", 500_000_000),
+            ("129e6", 129_000_000),
+            ("1Ei", 1 << 60),
             ("2Pi", 2 << 50),
         ] {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");

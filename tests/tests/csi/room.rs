@@ -120,3 +120,36 @@ fn limits_for_each_gib_follow_growth_until_an_attributes_class_names_one() -> Re
         Ok(())
     })
 }
+
+#[test]
+fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cluster.json(&["volume", "create", "data", "--size=8MiB", "--tenant=shop"])?;
+        cluster.json(&["tenant", "set", "shop", "--default-iops=10", "--iops=200"])?;
+        let controller: Controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
+        let endpoint: Endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+        for (other, is_refused) in [
+            (("pool", "typo"), true),
+            (("iops", "900"), true),
+            (("iops", "90"), false),
+        ] {
+            let change = client.controller_modify_volume(csi::ControllerModifyVolumeRequest {
+                volume_id: "data".to_owned(),
+                mutable_parameters: [("replicas", "1"), other]
+                    .map(|(key, value)| (key.into(), value.into()))
+                    .into(),
+                ..Default::default()
+            });
+            let code: Option<tonic::Code> = runtime.block_on(change).err().map(|status| status.code());
+            let log: String = cluster.json(&["audit", "data", "--all"])?.to_string();
+            ensure!(
+                code.is_some() == is_refused && code != Some(tonic::Code::NotFound),
+                "{other:?} gives {code:?}"
+            );
+            ensure!(log.contains("SetReplicas") != is_refused, "{log}");
+        }
+        Ok(())
+    })
+}
