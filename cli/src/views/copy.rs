@@ -24,7 +24,7 @@ fn describe(copy: &Status) -> String {
     let is_late: bool = copy.standby_unix_s.is_some() && copy.is_overdue(now_unix_s());
     let mut rows: Vec<(&str, String)> = vec![
         ("Copy", copy.name.clone()),
-        ("Role here", copy.role.clone()),
+        ("Role here", format!("{:?}", copy.role)),
         ("Primary", format!("cluster {} ({:?})", copy.primary, copy.phase)),
         ("Volumes", Vec::from_iter(copy.settings.volumes.clone()).join(", ")),
         ("Interval", span(copy.settings.interval_s)),

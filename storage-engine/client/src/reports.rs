@@ -37,7 +37,7 @@ pub enum CopyRole {
 
 impl CopyRole {
     /// Reads the name that `cairn copy status` prints.
-    pub fn named(name: &str) -> Option<Self> {
+    fn named(name: &str) -> Option<Self> {
         Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
     }
 

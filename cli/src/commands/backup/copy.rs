@@ -10,6 +10,7 @@ use cairn_backup::replication::{
     self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, Rollback, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
+use cairn_client::reports::CopyRole;
 
 use super::job::{Job, to_cli_error};
 use super::lost;
@@ -164,7 +165,7 @@ fn write_metrics(path: &Path, status: &Status) -> Result<(), Error> {
 }
 
 /// Carries out a new role. Another worker may get there first, or another cluster take the role.
-fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
+fn reach(worker: &CopyWorker, roles: &[CopyRole]) -> Result<(), CliError> {
     // If this command is interrupted, the cluster has to know that a failover is open. The step reports an unusable target.
     drop(worker.report());
     let stepped: Result<(), Error> = match worker.replicator().step(false) {
@@ -172,11 +173,11 @@ fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
         stepped => stepped,
     };
     stepped.map_err(|error| to_cli_error(error).with_remedy("the same command, or `cairn copy run`, resumes it"))?;
-    let role: String = worker.status().map_err(to_cli_error)?.role;
-    if !roles.contains(&role.as_str()) {
+    let role: CopyRole = worker.status().map_err(to_cli_error)?.role;
+    if !roles.contains(&role) {
         return Err(CliError::new(
             Kind::Conflict,
-            format!("somebody has changed this cluster's role to {role} meanwhile"),
+            format!("somebody has changed this cluster's role to {role:?} meanwhile"),
             "see `cairn copy status`",
         ));
     }
@@ -192,7 +193,7 @@ fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
         }
         error => to_cli_error(error),
     })?;
-    reach(&worker, &["Demoted", "Standby"]).map(|()| worker)
+    reach(&worker, &[CopyRole::Demoted, CopyRole::Standby]).map(|()| worker)
 }
 
 fn confirm(warning: &str, yes: bool) -> Result<(), CliError> {
@@ -235,7 +236,7 @@ fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, Cli
             span(seconds)
         ));
     }
-    reach(&worker, &["Primary"])?;
+    reach(&worker, &[CopyRole::Primary])?;
     worker.repair();
     Ok(worker)
 }

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result};
 use cairn_api::units::parse_time;
 use cairn_backup::replication::{CopyWorker, Placement, Settings, Status};
 use cairn_backup::{Cluster, Location, Target, now_unix_s};
+use cairn_client::reports::CopyRole;
 use futures::future::join_all;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
@@ -157,7 +158,7 @@ async fn reconcile(
         shared.clone()
     };
     if let Some(found) = &seen.status {
-        (status.role, status.diverged) = (found.role.clone(), found.diverged.clone());
+        (status.role, status.diverged) = (format!("{:?}", found.role), found.diverged.clone());
         (status.standby_time, status.interval_seconds) =
             (found.standby_unix_s.map(time), found.settings.interval_s.cast_signed());
         if let Some(round) = &found.round {
@@ -165,7 +166,7 @@ async fn reconcile(
                 pod,
                 &copy.namespace().unwrap_or_default(),
                 round,
-                found.role != "Primary",
+                found.role != CopyRole::Primary,
             )
             .await?;
         }

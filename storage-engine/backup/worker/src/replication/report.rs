@@ -21,20 +21,19 @@ impl CopyWorker {
             .iter()
             .filter(|name| !status.missing.contains(name));
         let mut members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
-        if let Some(report) = next(&status, CopyReport::newest(&members), now_unix_s()) {
-            members.retain(|volume| CopyReport::of(volume) != Some(report));
-            if !members.is_empty() && self.cluster.takes_reports() {
-                for volume in members {
-                    self.cluster.write_report(&volume.name, COPY_REPORT, &report.to_label());
-                }
+        let report: CopyReport = next(&status, CopyReport::newest(&members), now_unix_s());
+        members.retain(|volume| CopyReport::of(volume) != Some(report));
+        if !members.is_empty() && self.cluster.takes_reports() {
+            for volume in members {
+                self.cluster.write_report(&volume.name, COPY_REPORT, &report.to_label());
             }
         }
         Ok(status)
     }
 }
 
-fn next(status: &Status, last: Option<CopyReport>, now_s: u64) -> Option<CopyReport> {
-    let role: CopyRole = CopyRole::named(&status.role)?;
+fn next(status: &Status, last: Option<CopyReport>, now_s: u64) -> CopyReport {
+    let role: CopyRole = status.role;
     let since_unix_s: u64 = last
         .filter(|last| last.role == role)
         .map_or(now_s, |last| last.since_unix_s);
@@ -55,7 +54,7 @@ fn next(status: &Status, last: Option<CopyReport>, now_s: u64) -> Option<CopyRep
         volumes: status.settings.volumes.len() as u64,
     };
     last.filter(|last| *last == at(last.changed_unix_s))
-        .or_else(|| Some(at(now_s)))
+        .unwrap_or_else(|| at(now_s))
 }
 
 #[cfg(test)]
@@ -65,10 +64,10 @@ mod tests {
     use super::*;
 
     /// An hourly copy whose last round was sent at 10,000.
-    fn status(role: &str, standby_unix_s: Option<u64>) -> Status {
+    fn status(role: CopyRole, standby_unix_s: Option<u64>) -> Status {
         Status {
             name: "shop".to_owned(),
-            role: role.to_owned(),
+            role,
             primary: String::new(),
             phase: Phase::Primary,
             settings: Settings {
@@ -91,24 +90,24 @@ mod tests {
     #[test]
     fn every_role_has_a_deadline_that_only_progress_postpones() {
         for (role, standby, due) in [
-            ("Primary", None, 10_060),
-            ("Primary", Some(6400), 13_660),
-            ("Primary", Some(2800), 6460),
-            ("Standby", Some(6400), 10_060),
-            ("Demoting", Some(9000), 10_300),
-            ("Demoted", Some(9000), 10_300),
-            ("Promoting", Some(6400), 10_060),
+            (CopyRole::Primary, None, 10_060),
+            (CopyRole::Primary, Some(6400), 13_660),
+            (CopyRole::Primary, Some(2800), 6460),
+            (CopyRole::Standby, Some(6400), 10_060),
+            (CopyRole::Demoting, Some(9000), 10_300),
+            (CopyRole::Demoted, Some(9000), 10_300),
+            (CopyRole::Promoting, Some(6400), 10_060),
         ] {
-            let first: CopyReport = next(&status(role, standby), None, 10_000).unwrap();
-            assert_eq!(first.due_unix_s, due, "{role} {standby:?}");
-            assert_eq!(next(&status(role, standby), Some(first), 10_030), Some(first));
+            let first: CopyReport = next(&status(role, standby), None, 10_000);
+            assert_eq!(first.due_unix_s, due, "{role:?} {standby:?}");
+            assert_eq!(next(&status(role, standby), Some(first), 10_030), first);
         }
     }
 
     #[test]
     fn a_new_role_has_its_own_time() {
-        let primary: Option<CopyReport> = next(&status("Primary", Some(10_000)), None, 10_000);
-        let demoting: CopyReport = next(&status("Demoting", Some(10_000)), primary, 11_000).unwrap();
+        let primary: CopyReport = next(&status(CopyRole::Primary, Some(10_000)), None, 10_000);
+        let demoting: CopyReport = next(&status(CopyRole::Demoting, Some(10_000)), Some(primary), 11_000);
         assert_eq!((demoting.since_unix_s, demoting.due_unix_s), (11_000, 11_300));
     }
 }

@@ -6,6 +6,7 @@ use cairn_backup_core::Result;
 use cairn_backup_core::replication::{
     DIVERGED_PREFIX, Holding, Mark, Phase, Replicator, Role, Round, Settings, Site, VolumeState,
 };
+use cairn_client::reports::CopyRole;
 use serde::Serialize;
 
 /// The metric for [`Status::standby_unix_s`], and its help text.
@@ -24,8 +25,8 @@ pub(super) const GRACE_S: u64 = 60;
 pub struct Status {
     /// The copy's name.
     pub name: String,
-    /// Of this cluster: Primary, Standby, Promoting, Demoting or Demoted.
-    pub role: String,
+    /// This cluster's role.
+    pub role: CopyRole,
     /// The id of the cluster that is the primary, or was last.
     pub primary: String,
     /// What that one is doing.
@@ -100,9 +101,13 @@ impl Status {
         }
         Ok(Self {
             name: journal.name.clone(),
-            role: role
-                .phase_of(site.id())
-                .map_or_else(|| "Standby".to_owned(), |phase| format!("{phase:?}")),
+            role: match role.phase_of(site.id()) {
+                Some(Phase::Primary) => CopyRole::Primary,
+                Some(Phase::Demoting) => CopyRole::Demoting,
+                Some(Phase::Demoted) => CopyRole::Demoted,
+                Some(Phase::Promoting) => CopyRole::Promoting,
+                Some(Phase::Deleted) | None => CopyRole::Standby,
+            },
             sent_unix_s: sent.map(|round| round.unix_s),
             changed_bytes: sent.map_or(0, |round| round.changed_bytes),
             stored_bytes: sent.map_or(0, |round| round.stored_bytes),
