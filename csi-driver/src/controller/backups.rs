@@ -206,7 +206,9 @@ impl Backups {
                     Err(_) if cluster.is_gone(&snapshot) => Err(Error::Invalid(format!(
                         "the snapshot for backup {path} was deleted before it was copied: take another one"
                     ))),
-                    copied => copied,
+                    copied => copied.inspect_err(|error| {
+                        cluster.report_unprepared(repository, std::slice::from_ref(&snapshot.volume), error);
+                    }),
                 }?;
                 tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
                 if let lost_bytes @ 1.. = made.manifest.lost.bytes() {

@@ -17,6 +17,10 @@ use crate::words::printable;
 pub const FAILED_BACKUP: &str = "cairn.storage/failed-";
 /// The Unix time after which a restore counts as stalled.
 pub const RESTORE_DUE: &str = "cairn.storage/restore-due";
+/// The start of the labels of running backups, one for each repository. After the Unix time in the value, the backup has died.
+pub const BACKUP_DUE: &str = "cairn.storage/backup-due-";
+/// The ID that the volume had when the backup that it reads from was found to be corrupt or missing. Each sleep gives it another.
+pub const ORIGIN_DAMAGED: &str = "cairn.storage/origin-damaged";
 /// A [`CopyReport`].
 pub const COPY_REPORT: &str = "cairn.storage/copy-report";
 
@@ -103,6 +107,14 @@ impl CopyReport {
             .filter_map(Self::of)
             .max_by_key(|report| report.changed_unix_s)
     }
+}
+
+/// Whether a volume's labels name a backup that has failed or died, and that no later one has made up for.
+pub fn has_failed_backup<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>, now_s: u64) -> bool {
+    labels.into_iter().any(|(key, value)| {
+        key.starts_with(FAILED_BACKUP)
+            || (key.starts_with(BACKUP_DUE) && value.parse().is_ok_and(|due_s: u64| now_s > due_s))
+    })
 }
 
 /// `NAME@REPOSITORY` of the copy that a volume is in.

@@ -122,3 +122,53 @@ fn a_copy_without_a_worker_a_promotion_or_a_volume_is_a_problem() -> Result<()> 
         Ok(())
     })
 }
+
+#[test]
+fn a_damaged_backup_is_a_problem_if_it_is_a_volumes_last_or_its_only_data() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        let [packs, away] = ["vault/packs", "away"].map(|name| cluster.dir().join(name));
+        let fails_without_packs = |words: &str| -> Result<()> {
+            fs::rename(&packs, &away)?;
+            ensure!(json(cluster, words).is_err());
+            Ok(fs::rename(&away, &packs)?)
+        };
+        json(cluster, "create data --to vault")?;
+        fails_without_packs("verify vault/data")?;
+        shows(cluster, &["BackupFailed"])?;
+        json(cluster, "create data --to vault")?;
+        shows(cluster, &[])?;
+        noisy(cluster, "cold", MIB)?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep cold --to vault"))?;
+        for words in ["collect vault", "verify vault/cold"] {
+            fails_without_packs(words)?;
+            shows(cluster, &["NeededBackupDamaged"])?;
+            json(cluster, "verify vault/cold")?;
+            shows(cluster, &[])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_killed_backup_misses_its_deadline() -> Result<()> {
+    with_sites(&alone(), |[east, _], _| {
+        east.ok("delete s3/shop")?;
+        east.load(10)?.stop();
+        let uploads: fn(&str) -> bool = |request| request.starts_with("PUT /bucket/packs/");
+        let halfway = east
+            .gate
+            .stop_at(backup(east.cluster, "create data --to s3"), uploads, 0)?;
+        drop(Worker(halfway.context("it has uploaded nothing")?));
+        east.gate.release(false);
+        let volume: Value = east.cluster.volume("data")?;
+        let mut keys = volume["labels"].as_object().context("no labels")?.keys();
+        let due: &String = keys.find(|key| key.contains("backup-due")).context("no deadline")?;
+        label::set(east.cluster, "data", due, "1")?;
+        shows(east.cluster, &["BackupFailed"])?;
+        json(east.cluster, "create data --to s3")?;
+        ensure!(east.cluster.volume("data")?["labels"][due].is_null());
+        shows(east.cluster, &[])
+    })
+}

@@ -115,6 +115,9 @@ pub(super) fn verify(
             remark(&format!("warning: object {key} is missing or corrupt, too"));
         }
     }
+    if let (Ok(()) | Err(Error::Damaged { .. }), Ok(cluster)) = (&verified, job.cluster()) {
+        cluster.report_verified(&repository, &id, verified.is_ok());
+    }
     verified.map_err(to_cli_error)?;
     if let Err(error) = repository.note_verified(&id, &manifest, now_unix_s()) {
         remark(&format!(

@@ -2,7 +2,8 @@
 //!
 //! It shows what backup workers have recorded in the volumes' labels. The dashboard has no credentials for a repository, and needs none.
 
-use cairn_backup::{LastBackup, has_failed_backup, now_unix_s};
+use cairn_backup::{LastBackup, now_unix_s};
+use cairn_client::reports::has_failed_backup;
 use maud::{Markup, html};
 
 use super::parts::{NOTHING, badge, bar, figure, number, volume_link};
@@ -25,7 +26,7 @@ enum State {
 impl State {
     fn of(volume: &VolumeView, now_s: u64) -> Self {
         match last(volume) {
-            _ if has_failed_backup(&volume.labels) => Self::Failed,
+            _ if has_failed_backup(&volume.labels, now_unix_s()) => Self::Failed,
             None => Self::Unrecorded,
             Some(last) if now_s.saturating_sub(last.created_unix_s) > RECENT_S => Self::Old,
             Some(_) => Self::Recent,

@@ -9,6 +9,7 @@ use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
+use cairn_client::reports::{BACKUP_DUE, ORIGIN_DAMAGED};
 
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::{self, Stage};
@@ -41,6 +42,13 @@ pub struct Order {
     pub bytes_per_s: Option<u64>,
     /// Whether it is a success that all of them are there already.
     pub keeps_existing: bool,
+}
+
+impl Order {
+    /// Nobody misses such a backup: its volume stays awake.
+    fn is_for_sleep(&self) -> bool {
+        self.name.starts_with(ASLEEP)
+    }
 }
 
 /// A volume's backup.
@@ -79,7 +87,8 @@ const fn first_id(volume: &api::Volume) -> u64 {
 /// What a backup notes of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-    labels.retain(|key, _| !key.starts_with(failures::LABELS) && key != latest::LABEL && !key.starts_with(COPY));
+    let transient: [&str; 5] = [failures::LABELS, latest::LABEL, COPY, BACKUP_DUE, ORIGIN_DAMAGED];
+    labels.retain(|key, _| !transient.iter().any(|start| key.starts_with(start)));
     let terms: api::VolumeTerms = volume.terms.clone().unwrap_or_default();
     let key_name: String = volume.encryption.clone().unwrap_or_default().key_name;
     for (key, value) in [
@@ -119,8 +128,7 @@ impl Cluster {
     ) -> Result<Vec<Made>> {
         let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) =
             self.prepare(repository, order, around).inspect_err(|error| {
-                // Nobody misses the backup of a volume that stays awake.
-                if !order.name.starts_with(ASLEEP) {
+                if !order.is_for_sleep() {
                     self.report_unprepared(repository, &Vec::from_iter(order.volumes.keys().cloned()), error);
                 }
             })?;
@@ -312,7 +320,7 @@ impl Cluster {
         };
         // Also before: backups that fail for weeks must not fill the volume with snapshots.
         self.prune(repository, snapshot)?;
-        let mut made: Committed = loop {
+        let mut upload = || loop {
             let base: Option<(BackupId, api::Snapshot)> = self.base(repository, snapshot)?;
             request.base = base
                 .as_ref()
@@ -325,13 +333,22 @@ impl Cluster {
                 order.bytes_per_s,
             );
             match repository.back_up(&request, &source, &mut || random().map(Id)) {
-                Ok(made) => break made,
                 // Another backup of the volume has ended meanwhile, and deleted the base.
                 Err(_) if base.as_ref().is_some_and(|(_, base)| self.is_gone(base)) => {}
-                Err(error) => return Err(error),
+                ended => return ended,
             }
         };
+        let mut made: Committed = match order.is_for_sleep() {
+            true => upload()?,
+            false => self.with_deadline(repository, &snapshot.volume, upload)?,
+        };
         self.track(repository, snapshot, Stage::Committed(&order.name));
+        self.tidy_after(repository, snapshot, &mut made);
+        Ok(made)
+    }
+
+    /// What fails here is only a warning, since the backup is committed.
+    fn tidy_after(&self, repository: &Repository, snapshot: &api::Snapshot, made: &mut Committed) {
         made.warnings.extend(
             self.note_space(repository, &snapshot.volume)
                 .err()
@@ -345,7 +362,6 @@ impl Cluster {
                 .err()
                 .map(|error| unpruned(&error)),
         );
-        Ok(made)
     }
 
     /// Whether a snapshot is known to have been deleted.

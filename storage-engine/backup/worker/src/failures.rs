@@ -4,8 +4,6 @@
 //! snapshot in a label of the volume. The backup can be resumed from it until the next one ends, which deletes it. Groups have a label of
 //! their own, since one that is half done cannot begin again. A commit also removes every such label whose snapshot is gone.
 
-use std::collections::BTreeMap;
-
 use cairn_api::control as api;
 use cairn_api::reserved::ASLEEP;
 use cairn_api::reserved::Owner;
@@ -15,16 +13,12 @@ pub(crate) use cairn_client::reports::FAILED_BACKUP as LABELS;
 
 use crate::cluster::Cluster;
 use crate::latest::{self, Labels};
+use crate::reports::due_label;
 use crate::snapshots::prefix;
 use crate::target::Target;
 
 /// Ends the value of a label for a backup that has failed before it had a snapshot.
 const UNOPENED: &str = "unopened";
-
-/// Whether a volume's labels name a backup that failed, and that no later one has made up for.
-pub fn has_failed_backup(labels: &BTreeMap<String, String>) -> bool {
-    labels.keys().any(|key| key.starts_with(LABELS))
-}
 
 /// What has become of a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +35,8 @@ impl Cluster {
         self.report_without_snapshot(&target.key, volumes);
     }
 
-    /// Records that backups have failed before their snapshots. A mistake in the request is only its sender's problem.
+    /// Records that backups have failed before their snapshots, or with snapshots that their caller looks after.
+    /// A mistake in the request is only its sender's problem.
     pub fn report_unprepared(&self, repository: &Repository, volumes: &[String], error: &Error) {
         match error {
             Error::NotFound(_) | Error::Invalid(_) | Error::Conflict(_) => {}
@@ -50,17 +45,17 @@ impl Cluster {
             | Error::Unavailable(_)
             | Error::Refused(..)
             | Error::Failed(_) => {
-                // A sleeping volume cannot have changed since its backup.
-                let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
-                self.report_without_snapshot(repository.key(), volumes.iter().filter(is_awake));
+                self.report_without_snapshot(repository.key(), volumes);
             }
         }
     }
 
-    fn report_without_snapshot<'a>(&self, key: &RepositoryKey, volumes: impl IntoIterator<Item = &'a String>) {
+    pub(crate) fn report_without_snapshot(&self, key: &RepositoryKey, volumes: &[String]) {
         let label: String = format!("{LABELS}target-{:.8}", key.id().to_string());
         if self.takes_reports() {
-            for volume in volumes {
+            // A sleeping volume cannot have changed since its backup.
+            let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
+            for volume in volumes.iter().filter(is_awake) {
                 self.write_report(volume, &label, &(prefix(key) + UNOPENED));
             }
         }
@@ -106,6 +101,10 @@ impl Cluster {
                 }
                 changes.insert(label.clone(), String::new());
             }
+        }
+        let due: String = due_label(repository.key());
+        if stage != Stage::Begun && labels.contains_key(&due) {
+            changes.insert(due, String::new());
         }
         match stage {
             Stage::Begun => {}

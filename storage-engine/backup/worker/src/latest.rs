@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control as api;
 use cairn_backup_core::{Error, Result};
-use cairn_client::reports::FAILED_BACKUP;
+use cairn_client::reports::{BACKUP_DUE, FAILED_BACKUP};
 
 use crate::cluster::{Cluster, if_found};
 
@@ -76,7 +76,11 @@ impl Cluster {
         let is_last: bool =
             LastBackup::of(volume.volume_id, &labels).is_some_and(|last| last.snapshot.starts_with(prefix));
         labels.retain(|key, value| {
-            (key == LABEL && is_last) || (key.starts_with(FAILED_BACKUP) && value.starts_with(prefix))
+            (key == LABEL && is_last)
+                || key
+                    .strip_prefix(BACKUP_DUE)
+                    .is_some_and(|repository| prefix.contains(repository))
+                || (key.starts_with(FAILED_BACKUP) && value.starts_with(prefix))
         });
         labels.values_mut().for_each(String::clear);
         if let Err(error) = if_found(self.change_labels(&volume.name, labels)) {

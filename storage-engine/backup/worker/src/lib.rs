@@ -34,7 +34,6 @@ pub use cairn_backup_core::{Candidate, Error, Filter, Listed, Matches, Pin, Repo
 pub use cairn_backup_store::{Bucket, Credentials, Identity, Provider, now_unix_s};
 pub use cluster::{Cluster, Progress};
 pub use create::{AroundCut, KUBERNETES_LABEL, Made, Order};
-pub use failures::has_failed_backup;
 pub use latest::LastBackup;
 pub use path::BackupPath;
 pub use repair::Repaired;

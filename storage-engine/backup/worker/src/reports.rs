@@ -1,9 +1,27 @@
 //! Writes the labels of [`cairn_client::reports`].
 
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use cairn_api::control::Volume;
 use cairn_api::features::Feature;
-use cairn_backup_core::Result;
+use cairn_backup_core::format::{BackupId, RepositoryKey};
+use cairn_backup_core::{Repository, Result};
+use cairn_backup_store::now_unix_s;
+use cairn_client::reports::{BACKUP_DUE, ORIGIN_DAMAGED};
 
 use crate::cluster::{Cluster, labelling};
+use crate::latest::{Labels, LastBackup};
+use crate::restore::{is_whole, origin_of};
+
+/// Each renewal is a command of the catalogue. Several may be missed before a backup counts as dead.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
+const DEAD_AFTER_S: u64 = 300;
+
+pub(crate) fn due_label(key: &RepositoryKey) -> String {
+    format!("{BACKUP_DUE}{:.8}", key.id().to_string())
+}
 
 impl Cluster {
     /// Whether Cairn's labels have their own limit. Until then a report could take the slot that a failover or a user needs.
@@ -15,6 +33,54 @@ impl Cluster {
     pub(crate) fn report(&self, volume: &str, key: &str, value: &str) {
         if self.takes_reports() {
             self.write_report(volume, key, value);
+        }
+    }
+
+    /// Keeps a backup's deadline ahead while `work` runs, so that a killed worker is noticed. The backup's commit removes it.
+    pub(crate) fn with_deadline<T>(
+        &self,
+        repository: &Repository,
+        volume: &str,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        if !self.takes_reports() {
+            return work();
+        }
+        let label: &str = &due_label(repository.key());
+        let renew = || self.write_report(volume, label, &(now_unix_s() + DEAD_AFTER_S).to_string());
+        renew();
+        let result: Result<T> = thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(RENEWAL_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                    renew();
+                }
+            });
+            work()
+        });
+        // Only the caller knows whether it has failed or was cancelled.
+        result.inspect_err(|_| self.write_report(volume, label, ""))
+    }
+
+    /// Records the result of a verification, if the backup is a volume's only data or its last backup.
+    pub fn report_verified(&self, repository: &Repository, id: &BackupId, is_intact: bool) {
+        let Ok(volume) = self.volume_once(&id.volume) else {
+            return;
+        };
+        let labels: Labels = volume.labels.clone().into_iter().collect();
+        let is_last = |last: LastBackup<'_>| (last.name, last.created_unix_s) == (id.name.as_str(), id.created_unix_s);
+        if !is_whole(&volume) && origin_of(&volume).is_some_and(|pin| pin.backup == *id) {
+            self.report_origin(&volume, is_intact);
+        } else if !is_intact && LastBackup::of(volume.volume_id, &labels).is_some_and(is_last) {
+            self.report_without_snapshot(repository.key(), &[volume.name]);
+        }
+    }
+
+    /// Records whether the backup that a volume reads from can be restored.
+    pub(crate) fn report_origin(&self, volume: &Volume, is_intact: bool) {
+        let value: Option<String> = (!is_intact).then(|| volume.volume_id.to_string());
+        if volume.labels.get(ORIGIN_DAMAGED) != value.as_ref() {
+            self.report(&volume.name, ORIGIN_DAMAGED, &value.unwrap_or_default());
         }
     }
 

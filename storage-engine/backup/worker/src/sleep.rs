@@ -243,6 +243,7 @@ impl Cluster {
         if faults.is_empty() {
             return Ok(());
         }
+        let checked: BTreeSet<String> = faults.keys().cloned().collect();
         let path_of = |id: &BackupId| format!("{target}/{id}");
         let mut own: BTreeSet<BackupId> = repository.backups(None)?;
         own.retain(|id| faults.contains_key(&path_of(id)));
@@ -264,6 +265,11 @@ impl Cluster {
                 }
             }
         }
+        self.each_volume(|volume| {
+            if let Some(origin) = volume.origin.as_ref().filter(|origin| checked.contains(&origin.name)) {
+                self.report_origin(volume, !faults.contains_key(&origin.name));
+            }
+        })?;
         // A volume may have been restored meanwhile.
         match self
             .plan_sleep(None)?

@@ -1,11 +1,13 @@
 //! Backups, copies, restores and reverts that have failed or do not go on.
 
-use cairn_api::control::{Volume, VolumeOrigin, VolumeState};
+use cairn_api::control::{Volume, VolumeState};
 use cairn_api::features::Feature;
+use cairn_api::labels::COPY_LEFT;
+use cairn_api::state::{Access, Content, State};
 
 use super::found::{Found, argument};
 use super::observation::Observation;
-use crate::reports::{self, CopyReport, CopyRole, FAILED_BACKUP, RESTORE_DUE, Replication};
+use crate::reports::{self, COPY_REPORT, CopyReport, CopyRole, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
 use crate::words::span;
 
 pub(super) fn all(found: &mut Found, seen: &Observation) {
@@ -15,23 +17,59 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
             .iter()
             .filter(|volume| volume.state() != VolumeState::Deleting)
     };
-    let failed = volumes().filter(|volume| volume.labels.keys().any(|key| key.starts_with(FAILED_BACKUP)));
+    let failed = volumes().filter(|volume| !volume.asleep && reports::has_failed_backup(&volume.labels, seen.unix_s));
     found.add_volumes("BackupFailed", ["has a failed backup", "have failed backups"], failed);
+    let verb: [&str; 2] = [
+        "needs a backup that is corrupt or missing",
+        "need backups that are corrupt or missing",
+    ];
+    found.add_volumes(
+        "NeededBackupDamaged",
+        verb,
+        volumes().filter(|volume| is_origin_damaged(volume)),
+    );
+    let mut left: Vec<&Volume> = volumes()
+        .filter(|volume| volume.labels.contains_key(COPY_LEFT))
+        .collect();
     volumes().for_each(|volume| revert(found, volume));
     // Otherwise workers cannot renew their reports, and their silence means nothing.
     if !seen.cluster.meta_leader.is_empty() && seen.cluster.engine_without(Feature::Spec).is_none() {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
         found.add_volumes("RestoreStalled", verb, stalled);
-        reports::copies(&seen.cluster.volumes).for_each(|members| copy(found, &members, seen.unix_s));
+        for members in reports::copies(&seen.cluster.volumes) {
+            copy(found, &members, seen.unix_s);
+            // The worker no longer reports on a volume that the primary has dropped.
+            let is_late = |report: CopyReport| seen.unix_s > report.due_unix_s;
+            if !CopyReport::newest(members.iter().copied()).is_some_and(is_late) {
+                left.extend(members.iter().filter(|own| CopyReport::of(own).is_some_and(is_late)));
+            }
+        }
     }
+    let verb: [&str; 2] = [
+        "has left its copy, and is still fenced",
+        "have left their copies, and are still fenced",
+    ];
+    let fenced = left
+        .into_iter()
+        .filter(|volume| State::from(*volume).access == Access::Fenced);
+    found.add_volumes("VolumeLeftFenced", verb, fenced);
+}
+
+fn is_origin_damaged(volume: &Volume) -> bool {
+    volume
+        .labels
+        .get(ORIGIN_DAMAGED)
+        .is_some_and(|id| id.parse() == Ok(volume.volume_id))
+        && matches!(
+            State::from(volume).content,
+            Content::Asleep | Content::Waking | Content::Restoring
+        )
 }
 
 fn is_restore_stalled(volume: &Volume, now_s: u64) -> bool {
-    let is_unfinished = |origin: &VolumeOrigin| !origin.backup.is_empty() && !origin.whole;
     let due_s: Option<u64> = volume.labels.get(RESTORE_DUE).and_then(|due| due.parse().ok());
-    volume.origin.as_ref().is_some_and(is_unfinished)
-        && !volume.asleep
+    matches!(State::from(volume).content, Content::Waking | Content::Restoring)
         && !volume.leader.is_empty()
         && due_s.is_none_or(|due_s| now_s > due_s)
 }
@@ -51,11 +89,19 @@ fn revert(found: &mut Found, volume: &Volume) {
 }
 
 fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
-    let newest: Option<CopyReport> = CopyReport::newest(members.iter().copied());
-    let Some((Replication { copy, .. }, report)) = Replication::of(members[0]).zip(newest) else {
+    let Some(Replication { copy, .. }) = Replication::of(members[0]) else {
         return;
     };
     let mut add = |id: &str, what: String| found.add(id, format!("Copy {copy} {what}"), &[("COPY", &copy)]);
+    let Some(report) = CopyReport::newest(members.iter().copied()) else {
+        if members.iter().all(|own| !own.labels.contains_key(COPY_REPORT)) {
+            add(
+                "CopyOverdue",
+                "may be overdue: no worker of this release has reported on it".to_owned(),
+            );
+        }
+        return;
+    };
     let age = |unix_s: u64| span(now_s.saturating_sub(unix_s));
     let CopyReport { role, volumes, .. } = report;
     if role == CopyRole::Primary && (members.len() as u64) < volumes {

@@ -9,7 +9,7 @@ use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEFT};
 
 use super::{Observation, Problem, diagnose};
 use crate::problems;
-use crate::reports::{COPY_REPORT, CopyRole, RESTORE_DUE, Replication};
+use crate::reports::{COPY_REPORT, CopyRole, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
 
 const DAY_S: u64 = 86_400;
 
@@ -60,6 +60,14 @@ const FAULTS: &[(&str, Change)] = &[
     ("BackupFailed", |it| label(it, "cairn.storage/failed-backup-1", "snapshot")),
     ("CopyOverdue", |it| copy(it, "Primary 1 1 999 0 1")),
     ("CopyOverdue", |it| copy(it, "Standby 1 1 999 900 1 later words")),
+    ("CopyOverdue", |it| label(it, COPY, "shop@1")),
+    ("BackupFailed", |it| label(it, "cairn.storage/backup-due-1", "999")),
+    ("NeededBackupDamaged", |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "0"); }),
+    ("VolumeLeftFenced", |it| { label(it, COPY_LEFT, "shop@1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("VolumeLeftFenced", |it| {
+        volume(it).attached_to = STANDBY.to_owned();
+        copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
+    }),
     ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
     ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("FailoverUnfinished", |it| copy(it, "Demoting 1 1 999 900 1")),
@@ -79,6 +87,9 @@ const HARMLESS: &[Change] = &[
     |it| measured(it).lost_s_ago = Some(DAY_S),
     |it| { measured(it).lost_s_ago = Some(1); measured(it).lists_lost_blocks = true; },
     |it| it.engines[0].certificate_ends_in_s = Some(7 * 86_400),
+    |it| label(it, "cairn.storage/backup-due-1", "1000"),
+    |it| label(it, ORIGIN_DAMAGED, "0"),
+    |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
     |it| quota(it, 7, 9),
     |it| quota(it, 0, 0),
     |it| copy(it, "Demoted 1 1 1000 900 1"),
