@@ -31,6 +31,8 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, CopyCreate), (West, Round), (East, Round), (West, Write), (West, Round), (East, StalledRound), (East, Snapshot), (East, Release)]),
     ("only the snapshots that were deleted with a volume come back with it",
         &[(West, Snapshot), (West, DeleteSnapshot), (West, Delete), (West, Undelete)]),
+    ("a former primary that is created again from its own round has its settings",
+        &[(West, Limit), (West, CopyCreate), (West, Round), (East, ForcePromote), (West, DeleteNow), (West, ForcePromote)]),
 ];
 
 pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_api::control::Volume;
 use cairn_api::labels::{COPY, COPY_LEFT};
 use cairn_backup_core::replication::{Holding, Mark};
 use cairn_client::copies::{MARK_OWN, MARK_PREFIX};
@@ -14,6 +15,12 @@ pub(super) type Labels = BTreeMap<String, String>;
 /// The copy that a volume is in, or was in last.
 pub(super) fn copy_of(labels: &Labels) -> Option<&String> {
     labels.get(COPY_LEFT).or_else(|| labels.get(COPY))
+}
+
+/// Whether a worker has created the volume, and it has no round yet.
+pub(super) fn is_empty(volume: &Volume) -> bool {
+    let mut labels = volume.labels.iter();
+    labels.any(|(key, value)| key.starts_with(MARK_PREFIX) && value == NO_ROUND)
 }
 
 fn prefix(copy: &str) -> String {

@@ -13,6 +13,7 @@ use cairn_api::spec::{Mutability, PLACEMENTS, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
 
+use super::marks;
 use crate::cluster::Cluster;
 use crate::{compat, settings};
 
@@ -69,11 +70,13 @@ pub(super) fn configure(
     before: Option<&Shape>,
     own: &Placement,
 ) -> Result<()> {
-    // A primary of an earlier release only hands on the note that this cluster has sent it.
-    let Some((sender, primary)) = settings::read(&shape.notes).filter(|(sender, _)| sender != cluster.id()) else {
+    let volume: api::Volume = cluster.volume(name)?;
+    // A note of this cluster's own is older than the volume's settings, unless the volume was just created again. A primary of an
+    // earlier release hands such a note on.
+    let is_news = |(sender, _): &(String, VolumeSpec)| sender != cluster.id() || marks::is_empty(&volume);
+    let Some((sender, primary)) = settings::read(&shape.notes).filter(is_news) else {
         return Ok(());
     };
-    let volume: api::Volume = cluster.volume(name)?;
     let (present, was_configured): (VolumeSpec, bool) =
         (VolumeSpec::from(&volume), volume.labels.contains_key(COPY_CONFIGURED));
     let (always, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
