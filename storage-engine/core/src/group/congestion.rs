@@ -26,7 +26,7 @@ impl Group {
             && self.is_recent(
                 context,
                 replica,
-                self.catch_up.leading_since().max(self.hibernation.woke_at),
+                self.catch_up.leading_since().max(self.hibernation.woke_at()),
             )
     }
 

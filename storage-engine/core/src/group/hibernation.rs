@@ -41,12 +41,18 @@ pub(super) struct Hibernation {
     /// For so many ticks it stays awake in any case.
     awake_ticks: u32,
     /// Each follower has to answer after this for the group to hibernate again: its disk also beats if the replica has stopped.
-    pub(super) woke_at: Timestamp,
+    woke_at: Timestamp,
     partners: Vec<Partner>,
     /// What the followers' disks had last answered when the leader woke. It counts for liveness until they answer themselves.
     answered: Vec<(ReplicaId, Timestamp)>,
     /// The number of the local gateway's last request.
     local_request: u64,
+}
+
+impl Hibernation {
+    pub(super) const fn woke_at(&self) -> Timestamp {
+        self.woke_at
+    }
 }
 
 impl Partner {

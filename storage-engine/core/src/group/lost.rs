@@ -25,7 +25,17 @@ pub(super) struct Carrying {
     /// An entry with a placeholder may be in memory.
     has_placeholders: bool,
     /// It is no member any more, and only supplies blocks.
-    pub(super) is_fenced: bool,
+    is_fenced: bool,
+}
+
+impl Carrying {
+    pub(super) const fn is_fenced(&self) -> bool {
+        self.is_fenced
+    }
+
+    pub(super) const fn lift_fence(&mut self) {
+        self.is_fenced = false;
+    }
 }
 
 /// Lists the placeholders in a part of a state that was received.

@@ -18,7 +18,6 @@ mod exchange;
 mod external;
 mod fetch;
 mod flatten;
-mod follower_read;
 mod follower_space;
 mod hibernation;
 mod history;
@@ -39,7 +38,6 @@ mod ready;
 mod repair;
 mod request;
 mod restore;
-mod retained;
 mod revert;
 mod salvage;
 mod snapshot;
@@ -295,7 +293,7 @@ impl Group {
         self.tick_points(context);
         self.tick_uncommitted(context);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
-        if self.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced {
+        if self.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced() {
             return;
         }
         if context.directives.is_draining() && !self.is_leader() {

@@ -92,7 +92,7 @@ impl Group {
     pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
         if self.map.snapshot_count() == 0
             || !self.leads_with_all_applied()
-            || self.applied.index() < self.history.points_dropped_at
+            || self.history.is_dropping_points(self.applied.index())
             || self.map.points().next().is_none()
         {
             return;
@@ -117,7 +117,7 @@ impl Group {
                 &EntryHeader::SnapshotDelete { snapshot: point.id() },
                 Bytes::new(),
             );
-            self.history.points_dropped_at = self.last_proposed().index.get();
+            self.history.note_point_drop(self.last_proposed().index.get());
         }
     }
 

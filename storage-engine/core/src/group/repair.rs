@@ -39,7 +39,7 @@ impl Group {
 
     /// A peer asks for blocks. Only a member is answered, except by a fenced replica, which does not know the new members.
     pub(crate) fn answer_repair(&self, context: &mut DiskContext, from: DiskId, request: RepairRequest) {
-        if self.replica_on(from).is_none() && !self.carrying.is_fenced {
+        if self.replica_on(from).is_none() && !self.carrying.is_fenced() {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for blocks");
             return;
         }

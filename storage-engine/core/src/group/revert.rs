@@ -38,7 +38,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct History {
     reverting: Option<Box<Reverting>>,
     /// The last entry by which it drops a point.
-    pub(super) points_dropped_at: u64,
+    points_dropped_at: u64,
+}
+
+impl History {
+    pub(super) const fn note_point_drop(&mut self, index: u64) {
+        self.points_dropped_at = index;
+    }
+
+    pub(super) const fn is_dropping_points(&self, applied: u64) -> bool {
+        applied < self.points_dropped_at
+    }
 }
 
 /// What one leader has done under one epoch.

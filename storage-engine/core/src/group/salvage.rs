@@ -66,7 +66,7 @@ impl Group {
         if let Some(reason) = self.refuse_salvage(&salvage) {
             return context.end_command(id, Err(CommandError::Refused(reason)));
         }
-        self.carrying.is_fenced = false;
+        self.carrying.lift_fence();
         if self.members.applied().generation() == salvage.generation {
             return context.end_command(id, Ok(CommandReply::Done));
         }

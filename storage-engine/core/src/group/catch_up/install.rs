@@ -9,7 +9,6 @@ use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::super::Group;
 use super::super::apply::Applied;
-use super::super::follower_read::Completeness;
 use super::super::storage::snapshot_for;
 use crate::disk::DiskContext;
 use crate::log::{Record, Ticket};
@@ -84,7 +83,7 @@ impl Group {
         }
         // All of it is contained in the state.
         self.applied = Applied::new(index, state.term.get());
-        self.reads.completeness = Completeness::after_installation();
+        self.reads.note_installation();
         self.early_acks.applied(index);
         self.attachment.install(&state);
         self.uncount_kept(context, index);

@@ -195,7 +195,7 @@ impl Group {
     /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
     /// that may have become a member in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
-        if self.salvaging.is_persisting() || self.carrying.is_fenced {
+        if self.salvaging.is_persisting() || self.carrying.is_fenced() {
             return false;
         }
         if let Some(member) = self.member(replica) {

@@ -16,10 +16,11 @@
 use cairn_api::ids::SnapshotId;
 use cairn_format::peer::{RaftKind, RaftMessage};
 
-use super::Group;
+use super::Reads;
 use crate::disk::base::Query;
 use crate::disk::{DiskContext, Origin};
 use crate::event::Base;
+use crate::group::Group;
 
 /// What is known about the completeness of a replica's snapshots.
 #[derive(Debug, Default)]
@@ -30,18 +31,18 @@ pub(super) struct Completeness {
     first_append: Option<(u64, u64)>,
 }
 
-impl Completeness {
-    pub(super) const fn after_installation() -> Self {
-        Self {
+impl Reads {
+    pub(in crate::group) const fn note_installation(&mut self) {
+        self.completeness = Completeness {
             has_installed: true,
             first_append: None,
-        }
+        };
     }
 }
 
 impl Group {
     /// A message is about to be stepped, with the commit index that its sender gave it.
-    pub(super) fn note_first_append(&mut self, wire: &RaftMessage) {
+    pub(in crate::group) fn note_first_append(&mut self, wire: &RaftMessage) {
         if self.reads.completeness.first_append.is_none()
             && wire.kind == RaftKind::Append
             && wire.term.get() >= self.term()
@@ -57,7 +58,7 @@ impl Group {
     }
 
     /// Whether this replica answers a query without asking a quorum or holding a lease.
-    pub(super) fn serves_snapshot_alone(&self, context: &DiskContext, origin: Origin, query: Query) -> bool {
+    pub(in crate::group) fn serves_snapshot_alone(&self, context: &DiskContext, origin: Origin, query: Query) -> bool {
         let snapshot: SnapshotId = match query {
             Query::Blocks { snapshot: Some(id), .. } | Query::Status { snapshot: Some(id), .. } => id,
             _ => return false,

@@ -4,6 +4,8 @@
 //! few extra blocks cost less than another read. If such a read fails, each fragment is treated as lost, and so is reread on its own
 //! before a peer is asked for it.
 
+mod follower_read;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -17,9 +19,9 @@ use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::{BlockPiece, GatewayResult, RepairSource};
 use raft::ReadState;
 
+use self::follower_read::Completeness;
 use super::Group;
 use super::flatten::FillPlan;
-use super::follower_read::Completeness;
 use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};
@@ -93,7 +95,7 @@ pub(super) struct Reads {
     confirming: Vec<Confirming>,
     gathering: Ring<Gathering>,
     read_last: u64,
-    pub(super) completeness: Completeness,
+    completeness: Completeness,
 }
 
 impl Reads {

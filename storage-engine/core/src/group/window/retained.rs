@@ -9,8 +9,8 @@ use std::ops::RangeInclusive;
 
 use raft::ProgressState;
 
-use super::Group;
 use crate::disk::{DiskContext, Origin};
+use crate::group::Group;
 use crate::mutation::mutated;
 
 /// Consecutive ranges of entries, with the bytes of the first ones, which count against the budget.
@@ -31,7 +31,7 @@ impl Group {
     }
 
     /// These entries have become durable.
-    pub(super) fn release_or_retain(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
+    pub(in crate::group) fn release_or_retain(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
         if (self.followers.retained.is_empty() && !self.is_awaited(&entries))
             || mutated!(context.seeded, PayloadNotRetained)
         {
@@ -59,7 +59,7 @@ impl Group {
 
     /// Releases what was sent, or exceeds the budget.
     #[inline]
-    pub(super) fn release_retained(&mut self, context: &mut DiskContext) {
+    pub(in crate::group) fn release_retained(&mut self, context: &mut DiskContext) {
         if self.followers.retained.is_empty() {
             return;
         }
@@ -75,7 +75,7 @@ impl Group {
     }
 
     /// Returns whether there was any.
-    pub(super) fn release_oldest_retained(&mut self, context: &mut DiskContext) -> bool {
+    pub(in crate::group) fn release_oldest_retained(&mut self, context: &mut DiskContext) -> bool {
         let Some((entries, bytes)) = self.followers.retained.pop_front() else {
             return false;
         };

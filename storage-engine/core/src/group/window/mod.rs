@@ -16,6 +16,8 @@
 //! A link delivers a group's appends in order. After each heartbeat, an empty append follows the last one sent. The follower acknowledges
 //! it, or rejects it if it lacks anything before. So nothing is sent again merely because a link or a disk is slow.
 
+mod retained;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -26,8 +28,8 @@ use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
 
+use self::retained::Retained;
 use super::outbox::Held;
-use super::retained::Retained;
 use super::storage::payload_blocks;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::DiskContext;
@@ -62,7 +64,7 @@ pub(super) struct Follower {
 #[derive(Default)]
 pub(super) struct Followers {
     list: Vec<Follower>,
-    pub(super) retained: Retained,
+    retained: Retained,
 }
 
 impl Followers {
