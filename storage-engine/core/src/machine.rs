@@ -19,8 +19,8 @@ use cairn_format::superblock::Superblock;
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
 use crate::disk::beats::DISKS;
-use crate::disk::congestion::RECEIPTS;
-use crate::disk::grants::GRANTS;
+use crate::disk::links::congestion::RECEIPTS;
+use crate::disk::links::grants::GRANTS;
 use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
 use crate::disk::space::anchors::Anchors;
@@ -412,7 +412,9 @@ impl Running {
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
         };
-        running.context.beats.awake.extend(running.groups.keys());
+        for group in running.groups.keys() {
+            running.context.beats.start_ticks(*group);
+        }
         for (status, what) in ready.lost {
             running.note_lost(status, &what);
         }
@@ -636,13 +638,12 @@ impl Running {
                 .catch_up
                 .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
             self.context.log.vouch();
-            let is_bulk_only: bool = !self.context.ledger.writers.has_database();
+            let is_bulk_only: bool = !self.context.ledger.writers().has_database();
             self.context
                 .log
                 .fit_frames_to(self.context.latency.efficient_write_bytes() * u64::from(is_bulk_only));
             self.space.tick(&mut self.context);
-            self.context.ledger.writers.tick(self.context.now);
-            self.context.ledger.waiters.tick(self.context.now);
+            self.context.ledger.tick(self.context.now);
             self.context.throttle.tick(self.context.now);
             self.context.expire_background_reads();
         }
@@ -754,7 +755,7 @@ impl Running {
             && let Some(gateway) = self.gateways.get_mut(&number)
             && gateway.continue_direct_read(context, group, request, lookup, result.as_deref().ok())
         {
-            context.pager.pages_read += 1;
+            context.pager.note_page_read();
             return;
         }
         self.group_read(number, purpose, result);

@@ -76,11 +76,11 @@ struct Peer {
 #[derive(Default)]
 pub(crate) struct Beats {
     /// Ticks since the start. Unlike the clock, they do not advance while the process is paused.
-    pub(crate) ticks: u64,
+    ticks: u64,
     /// The groups that get ticks.
-    pub(crate) awake: BTreeSet<GroupId>,
+    awake: BTreeSet<GroupId>,
     /// Other groups whose status may have changed since [`Self::take_active`].
-    pub(crate) changed: BTreeSet<GroupId>,
+    changed: BTreeSet<GroupId>,
     peers: BTreeMap<DiskId, Peer>,
     epoch_last: u64,
 }
@@ -133,6 +133,26 @@ impl Beats {
         if let Some(peer) = self.peers.get_mut(&disk) {
             peer.groups.remove(&group);
         }
+    }
+
+    pub(crate) const fn tick(&mut self) {
+        self.ticks += 1;
+    }
+
+    pub(crate) const fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
+    pub(crate) const fn awake(&self) -> &BTreeSet<GroupId> {
+        &self.awake
+    }
+
+    pub(crate) fn start_ticks(&mut self, group: GroupId) {
+        self.awake.insert(group);
+    }
+
+    pub(crate) fn note_change(&mut self, group: GroupId) {
+        self.changed.insert(group);
     }
 }
 

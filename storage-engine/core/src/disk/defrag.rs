@@ -31,9 +31,36 @@ pub(crate) struct VolumePart {
 /// The list; see the module.
 #[derive(Debug, Default)]
 pub(crate) struct DefragTracker {
-    pub(crate) parts: VecDeque<VolumePart>,
+    parts: VecDeque<VolumePart>,
     /// A part was left as it is because too much of it is still in the log. It comes back when it is read again.
-    pub(crate) is_held_by_log: bool,
+    is_held_by_log: bool,
+}
+
+impl DefragTracker {
+    pub(crate) fn first(&self) -> Option<VolumePart> {
+        self.parts.front().cloned()
+    }
+
+    /// Advances the first part, which covers `blocks`, past the block `last`, or to its end.
+    pub(crate) fn advance(&mut self, blocks: &Range<u64>, last: Option<u64>) {
+        let next: u64 = last.map_or(blocks.end, |last| last + 1);
+        match self.parts.front_mut() {
+            Some(part) if next < blocks.end => part.blocks.start = next,
+            _ => drop(self.parts.pop_front()),
+        }
+    }
+
+    pub(crate) const fn is_held_by_log(&self) -> bool {
+        self.is_held_by_log
+    }
+
+    pub(crate) const fn wait_for_log(&mut self) {
+        self.is_held_by_log = true;
+    }
+
+    pub(crate) const fn stop_waiting(&mut self) {
+        self.is_held_by_log = false;
+    }
 }
 
 /// Whether blocks lie in so many pieces that it is worth the while to put them in order.

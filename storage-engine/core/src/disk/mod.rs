@@ -4,11 +4,9 @@ pub(crate) mod background;
 pub(crate) mod base;
 pub(crate) mod beats;
 mod checkpoint_needs;
-pub(crate) mod congestion;
 pub(crate) mod defrag;
 mod directives;
 pub(crate) mod fitness;
-pub(crate) mod grants;
 pub(crate) mod io;
 pub(crate) mod joint_read;
 pub(crate) mod latency;
@@ -49,6 +47,7 @@ use crate::disk::pager::Pager;
 use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
 use crate::disk::repair::Repairs;
+use crate::disk::repair::lost::LostList;
 use crate::disk::space::checkpointed::CheckpointChunks;
 use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::ledger::Ledger;
@@ -259,6 +258,7 @@ pub(crate) struct DiskContext {
     pub(crate) reading: Reading,
     pub(crate) background: BackgroundReads,
     pub(crate) repairs: Repairs,
+    pub(crate) lost: LostList,
     pub(crate) catch_up: Pace,
     pub(crate) throttle: Throttle,
     pub(crate) trims: TrimPace,
@@ -282,7 +282,7 @@ pub(crate) struct DiskContext {
     pub(crate) links: Links,
     pub(crate) beats: beats::Beats,
     pub(crate) mailbox: Mailbox,
-    grants: grants::Grants,
+    grants: links::grants::Grants,
     /// Bytes that are being read for each peer's gateways: they are queued to it next.
     reading_for: BTreeMap<DiskId, usize>,
 
@@ -316,7 +316,7 @@ impl DiskContext {
             checkpointed: CheckpointChunks::default(),
             defrag: DefragTracker::default(),
             links: Links::default(),
-            grants: grants::Grants::default(),
+            grants: links::grants::Grants::default(),
             beats: beats::Beats::default(),
             reading_for: BTreeMap::new(),
             reading: Reading::new(is_fair),
@@ -331,6 +331,7 @@ impl DiskContext {
             mailbox: Mailbox::default(),
             tallies: Tallies::default(),
             repairs: Repairs::new(now),
+            lost: LostList::default(),
             catch_up: Pace::default(),
             throttle: Throttle::default(),
             trims: TrimPace::default(),
@@ -398,16 +399,6 @@ impl DiskContext {
                 self.reading_for.remove(&disk);
             }
         }
-    }
-
-    /// Queues a message to another core; false if its link is down.
-    pub(crate) fn send(&mut self, to: DiskId, message: PeerMessage) -> bool {
-        let Some(link) = self.links.up.get_mut(&to) else {
-            return false;
-        };
-        link.queued_bytes += message_bytes(&message);
-        self.io.emit(Effect::Send { to, message });
-        true
     }
 
     /// Ends a request.

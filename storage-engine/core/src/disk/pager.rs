@@ -46,6 +46,7 @@ use crate::disk::lookups::{KnownParts, Lookup};
 use crate::disk::recent_misses::RecentMisses;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::{DiskFault, ReadRange};
+use crate::map::locate::PageAt;
 use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
@@ -101,11 +102,11 @@ pub(crate) struct Pager {
     queue: VecDeque<LeafKey>,
     reading: BTreeSet<LeafKey>,
     misses: RecentMisses,
-    pub(crate) parts: KnownParts,
+    parts: KnownParts,
     /// Groups that wait for leaves, or until more may change.
     waiting: BTreeSet<GroupId>,
     /// Pages that were read to load a leaf, or for a lookup.
-    pub(crate) pages_read: u64,
+    pages_read: u64,
 }
 
 impl Pager {
@@ -372,6 +373,19 @@ impl Pager {
             }
             self.weigh(map);
         }
+    }
+
+    /// Verifies and opens the page, or the part of it, that a lookup has read.
+    pub(crate) fn open_lookup<'a>(&mut self, lookup: Lookup, bytes: &'a [u8]) -> Option<PageAt<'a>> {
+        self.parts.open(lookup, bytes)
+    }
+
+    pub(crate) const fn note_page_read(&mut self) {
+        self.pages_read += 1;
+    }
+
+    pub(crate) const fn pages_read(&self) -> u64 {
+        self.pages_read
     }
 }
 

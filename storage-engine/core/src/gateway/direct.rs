@@ -102,7 +102,7 @@ impl Gateway {
         lookup: Lookup,
         bytes: Option<&[u8]>,
     ) -> bool {
-        let page: Option<PageAt<'_>> = bytes.and_then(|bytes| context.pager.parts.open(lookup, bytes));
+        let page: Option<PageAt<'_>> = bytes.and_then(|bytes| context.pager.open_lookup(lookup, bytes));
         let Some(read) = self.direct.get_mut(request) else {
             return false;
         };

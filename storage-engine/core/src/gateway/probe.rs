@@ -6,7 +6,7 @@
 //!
 //! - **The leader answers.** It is only slow. The request timeout doubles after each expiry, up to a limit, or a volume
 //!   on slow disks would resend its requests forever. It does not run while the link to the leader is congested, or
-//!   the leader answers that those to its quorum are (`disk::congestion`).
+//!   the leader answers that those to its quorum are (`disk::links::congestion`).
 //! - **Another replica leads.** The gateway switches to it.
 //! - **No answer.** If the followers keep naming that leader, it is alive and only this gateway cannot reach it. The
 //!   gateway then asks a follower to take over (`group::reach`).
@@ -21,7 +21,7 @@ use cairn_format::peer::{GatewayOp, GatewayResult};
 
 use super::{Gateway, SentRequest};
 use crate::disk::DiskContext;
-use crate::disk::congestion::DELAY_MAX;
+use crate::disk::links::congestion::DELAY_MAX;
 use crate::group::PROBE;
 use crate::time::Timestamp;
 

@@ -3,9 +3,7 @@
 //! The busy gateways of a core divide the window to a disk equally. None waits for another's requests, which may be stuck without a
 //! quorum. Writes to a local leader have a window too, so that it proposes no more than its followers' windows take.
 
-use std::collections::BTreeSet;
-
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::DiskId;
 use cairn_api::units::BLOCK_SIZE;
 
 use super::plan::RequestPiece;
@@ -98,9 +96,7 @@ impl Gateway {
         };
         if own_bytes >= LIGHT_BYTES_MAX && !is_retry {
             let window_bytes: usize = context.window_bytes(disk);
-            let busy: &mut BTreeSet<GroupId> = context.links.busy_gateways.entry(disk).or_default();
-            busy.insert(self.spec.group);
-            if own_bytes >= window_bytes / busy.len() {
+            if own_bytes >= window_bytes / context.links.share_window(disk, self.spec.group) {
                 return false;
             }
         }

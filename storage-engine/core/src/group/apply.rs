@@ -229,7 +229,7 @@ impl Group {
 
     /// Whether nothing keeps the entry from being applied; asks for what is evicted.
     fn may_apply(&self, context: &mut DiskContext, entry: &Entry) -> bool {
-        let do_trims_pause: bool = context.now < context.trims.resumes;
+        let do_trims_pause: bool = context.now < context.trims.resumes();
         if !self.map.is_any_evicted() && !context.pager.holds_back() && !do_trims_pause {
             return true;
         }

@@ -1,4 +1,4 @@
-//! Extends Raft's timeouts by the delay of congested links (`disk::congestion`). To raft-rs that is a clock that runs slowly.
+//! Extends Raft's timeouts by the delay of congested links (`disk::links::congestion`). To raft-rs that is a clock that runs slowly.
 
 use std::time::Duration;
 

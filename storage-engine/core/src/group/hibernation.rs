@@ -196,7 +196,7 @@ impl Group {
             is_included: context.links.is_up(disk),
         };
         self.hibernation.partners = partners.iter().map(partner).collect();
-        self.hibernation.since = Some(context.beats.ticks);
+        self.hibernation.since = Some(context.beats.ticks());
         self.election.settle();
         context.beats.stop_ticks(self.spec.group);
     }
@@ -293,7 +293,7 @@ impl Group {
         self.hibernation.woke_at = context.now;
         self.reach.forget_lateness();
         self.hibernation.answered.clear();
-        context.beats.awake.insert(self.spec.group);
+        context.beats.start_ticks(self.spec.group);
         let timeout: u32 = context.config.timing.election_ticks;
         for partner in std::mem::take(&mut self.hibernation.partners) {
             if self.is_leader() {
@@ -303,7 +303,7 @@ impl Group {
                 let missed: u64 = context
                     .beats
                     .silence(partner.disk, partner.epoch)
-                    .min(context.beats.ticks - since)
+                    .min(context.beats.ticks() - since)
                     .min(timeout.into());
                 self.node.raft.election_elapsed = usize::try_from(missed).unwrap_or(0);
             }

@@ -48,7 +48,7 @@ pub(super) fn note_received(context: &mut DiskContext, group: GroupId, portion: 
         if let RowContent::Data(crcs) = &row.content {
             for offset in placeholders(rest, crcs.iter().copied()) {
                 let lba: u64 = row.lba.0 + offset;
-                context.repairs.lost.insert(group, lba, row.birth.get(), LogIndex(0));
+                context.lost.insert(group, lba, row.birth.get(), LogIndex(0));
             }
             rest = &rest[crcs.len() * BLOCK_SIZE as usize..];
         }
@@ -73,10 +73,7 @@ impl Group {
         for offset in placeholders(payload, crcs.into_iter()) {
             self.carrying.has_placeholders = true;
             if !mutated!(context.seeded, PlaceholderNotListed) {
-                context
-                    .repairs
-                    .lost
-                    .insert(self.spec.group, first + offset, birth, index);
+                context.lost.insert(self.spec.group, first + offset, birth, index);
             }
         }
     }
@@ -188,7 +185,7 @@ impl Group {
             for piece in pieces {
                 for (lba, data) in piece.blocks.clone().zip(piece.data.chunks_exact(BLOCK_SIZE as usize)) {
                     let address: Range<u64> = lba..lba + 1;
-                    let births = context.repairs.lost.births_at(group, lba);
+                    let births = context.lost.births_at(group, lba);
                     let versions = births.flat_map(|birth| map.born_at(&address, birth));
                     let fitting = versions.filter(|(_, lost)| lost.crc == crc32c(data));
                     matching.extend(fitting.map(|(_, lost)| (lost, piece.data.slice_ref(data))));

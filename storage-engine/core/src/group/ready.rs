@@ -174,8 +174,7 @@ impl Group {
                 context.log.unreserve(&payload);
                 context
                     .ledger
-                    .writers
-                    .wrote(self.spec.group, payload.len() as u64, context.now);
+                    .note_write(self.spec.group, payload.len() as u64, context.now);
             }
             let header = header_of(&entry).clone();
             self.load_ahead(context, &header);

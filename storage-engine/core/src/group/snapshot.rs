@@ -101,7 +101,7 @@ impl Group {
     /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
     pub(crate) fn merge_step(&mut self, context: &mut DiskContext, slots_max: u64) -> Option<bool> {
         if self.map.is_merging() {
-            context.ledger.merged = Some(context.now);
+            context.ledger.note_merge(context.now);
         }
         // With too many dirty leaves, a checkpoint comes first.
         if context.pager.holds_back() {

@@ -43,7 +43,7 @@ impl Group {
             snapshots: self.named_snapshots(),
             history: self.history_status(),
             damage: context.repairs.counts(self.spec.group),
-            lost: context.repairs.lost.shown(self.spec.group),
+            lost: context.lost.shown(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
             catch_up: self.transfer_status(),

@@ -294,7 +294,7 @@ impl Running {
                     group.campaign();
                 }
                 self.groups.insert(number, group);
-                self.context.beats.awake.insert(number);
+                self.context.beats.start_ticks(number);
                 self.dirty.insert(number);
             }
             Err(error) => self.context.end_command(id, Err(error)),
@@ -397,7 +397,7 @@ impl Running {
                 self.context.checkpoint_needs.request();
                 group.offered(&mut self.context, from, offer);
                 self.groups.insert(number, group);
-                self.context.beats.awake.insert(number);
+                self.context.beats.start_ticks(number);
                 self.dirty.insert(number);
             }
             // Its log says nothing of this: the next start finds it as it was.
@@ -410,7 +410,7 @@ impl Running {
         let mut group: Group = self.stop(number)?;
         self.context.io.retain_reads(|purpose| purpose.group() != Some(number));
         self.collector.forget(&mut self.context, number);
-        self.context.repairs.lost.forget(number);
+        self.context.lost.forget(number);
         group.discard(&mut self.context);
         Some(group)
     }

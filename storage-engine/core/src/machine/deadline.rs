@@ -32,8 +32,8 @@ impl Running {
             self.context.catch_up.next_deadline(),
             self.context.throttle.next_deadline(),
             self.context.background_deadline(),
-            Some(self.context.trims.resumes),
-            self.context.links.has_drained_for_waiters.then_some(soon),
+            Some(self.context.trims.resumes()),
+            self.context.links.has_drained_for_waiters().then_some(soon),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

@@ -51,12 +51,7 @@ impl Running {
     pub(super) fn tick_links(&mut self) {
         self.context.tick_grants();
         self.context.send_receipts();
-        if self.context.links.busy_gateways.is_empty() {
-            return;
-        }
-        self.context.links.busy_gateways.retain(|disk, numbers| {
-            numbers.retain(|number| self.gateways.get(number).and_then(Gateway::busy_with) == Some(*disk));
-            !numbers.is_empty()
-        });
+        let busy_with = |number: &_| self.gateways.get(number).and_then(Gateway::busy_with);
+        self.context.links.release_shares(busy_with);
     }
 }

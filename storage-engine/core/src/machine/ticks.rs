@@ -25,10 +25,10 @@ pub(super) struct Reviews {
 
 impl Running {
     pub(super) fn tick_groups(&mut self) {
-        self.context.beats.ticks += 1;
+        self.context.beats.tick();
         let mut done: Bound<GroupId> = Bound::Unbounded;
         // Awake groups that follow each other in the map take one search together.
-        while let Some(&first) = self.context.beats.awake.range((done, Bound::Unbounded)).next() {
+        while let Some(&first) = self.context.beats.awake().range((done, Bound::Unbounded)).next() {
             done = Bound::Excluded(first);
             let awake = self.groups.range_mut(first..);
             for (&number, group) in awake.take_while(|(_, group)| !group.is_hibernating()) {
@@ -59,7 +59,7 @@ impl Running {
             numbers = self.groups.keys().copied().collect();
         }
         for number in numbers {
-            self.context.beats.changed.insert(number);
+            self.context.beats.note_change(number);
             match self
                 .groups
                 .get(&number)

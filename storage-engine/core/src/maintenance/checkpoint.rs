@@ -205,7 +205,7 @@ impl Checkpoints {
 
     /// Whether blocks would leave the log that are to be put in order. Sees to it that they will.
     fn is_due_for_order(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
-        if !context.defrag.is_held_by_log {
+        if !context.defrag.is_held_by_log() {
             return false;
         }
         let log = &mut context.log;
@@ -216,7 +216,9 @@ impl Checkpoints {
             }
             self.order_waits_for = None;
             let frees_any = choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > 0);
-            context.defrag.is_held_by_log = frees_any;
+            if !frees_any {
+                context.defrag.stop_waiting();
+            }
             return frees_any;
         }
         if context.now >= self.next_for_order && log.free_segments_count() > context.ledger.low() {
@@ -234,7 +236,7 @@ impl Checkpoints {
         };
         self.is_wanted = false;
         context.checkpoint_needs.begin();
-        context.defrag.is_held_by_log = false;
+        context.defrag.stop_waiting();
         self.begun_at = context.log.segments_begun();
         let (generation, index): (u64, &mut Index) = (self.generation + 1, &mut self.index);
         index.reservation.begin(context);
@@ -243,7 +245,7 @@ impl Checkpoints {
                 .reservation
                 .afford(context, &index.head, (entries * LEAF_BYTES) as u64)
         });
-        let is_repair: bool = context.checkpointed.is_damaged;
+        let is_repair: bool = context.checkpointed.is_damaged();
         context.checkpointed.begin(generation);
         let catching_up: Vec<CatchingUp> = replicas.groups.values().filter_map(Group::catching_up).collect();
         let plan: Plan = Plan {
@@ -255,7 +257,7 @@ impl Checkpoints {
                 || index.sweep.directory.is_some()
                 || !catching_up.is_empty(),
         };
-        let mut lost: Vec<LostReplica> = context.repairs.lost.save();
+        let mut lost: Vec<LostReplica> = context.lost.save();
         lost.retain(|_| !mutated!(context.seeded, LossNotStored));
         let log = &context.log;
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
@@ -315,10 +317,10 @@ impl Checkpoints {
     /// The checkpoint is durable: what only the one before named may go.
     fn install(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, under: &Writer) {
         self.generation = under.plan.generation;
+        let origin: Option<LogOrigin> = Some(LogOrigin::new(under.plan.begins, &under.table));
         context
             .checkpointed
-            .set(self.generation, &under.chunks, under.table.directory.as_ref());
-        context.checkpointed.origin = Some(LogOrigin::new(under.plan.begins, &under.table));
+            .set(self.generation, &under.chunks, under.table.directory.as_ref(), origin);
         self.next_for_index = context.now.after(INDEX_PAUSE);
         let cut = context.log.begin_at(under.plan.begins);
         let sequence = context.log.next_sequence();
@@ -392,7 +394,7 @@ fn choose_beginning(context: &DiskContext, groups: &BTreeMap<GroupId, Group>) ->
     // Writers wait, or are about to: nothing is kept for who is behind.
     let is_pressing: bool = context.is_pressed();
     let is_for_order =
-        context.defrag.is_held_by_log && !is_pressing && context.checkpoint_needs.damaged_frame().is_none();
+        context.defrag.is_held_by_log() && !is_pressing && context.checkpoint_needs.damaged_frame().is_none();
     // The segments that stay for followers that may come to lack them, and for those that do.
     let (kept, kept_if_lacked): (usize, usize) = match (is_pressing, is_for_order) {
         (true, _) => (1, 1),

@@ -17,7 +17,7 @@ pub(crate) struct TrimPace {
     /// When the work so far is paid for.
     paid: Timestamp,
     /// When the last pause ends.
-    pub(crate) resumes: Timestamp,
+    resumes: Timestamp,
 }
 
 impl TrimPace {
@@ -27,5 +27,9 @@ impl TrimPace {
         if self.paid.since(now) > BURST {
             self.resumes = self.paid;
         }
+    }
+
+    pub(crate) const fn resumes(&self) -> Timestamp {
+        self.resumes
     }
 }

@@ -170,8 +170,12 @@ impl Recovering {
         assign_roles(segments, &mut tail, (&recovery, &reading.uses), is_index, &lost.held());
         let last = chunks.first().copied();
         let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
-        checkpointed.set(reading.generation, &chunks, reading.sweep.directory.as_ref());
-        checkpointed.origin = reading.origin;
+        checkpointed.set(
+            reading.generation,
+            &chunks,
+            reading.sweep.directory.as_ref(),
+            reading.origin,
+        );
         let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.is_to_replace);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
@@ -180,7 +184,7 @@ impl Recovering {
         }
         let log = log_from(config, seeded, tail);
         let mut context = DiskContext::new(config.clone(), seeded, log, footprint, now, self.io);
-        (context.checkpointed, context.repairs.lost) = (checkpointed, reading.lost_blocks);
+        (context.checkpointed, context.lost) = (checkpointed, reading.lost_blocks);
         context.recall_suspects(reading.segment_count);
         let summary = RecoverySummary {
             frames: found.frames,

@@ -52,13 +52,13 @@ impl DiskContext {
             verdict,
         };
         let repairs = &mut self.repairs;
-        if finding.verdict == Verdict::Intact && !repairs.lost.has(finding.group) && repairs.findings.is_empty() {
+        if finding.verdict == Verdict::Intact && !self.lost.has(finding.group) && repairs.findings.is_empty() {
             return;
         }
         if repairs.findings.len() < WAITING_MAX {
             repairs.findings.push_back(finding);
         } else if finding.verdict == Verdict::Lost {
-            repairs.lost.truncate(finding.group);
+            self.lost.truncate(finding.group);
         }
     }
 
@@ -66,7 +66,7 @@ impl DiskContext {
     pub(crate) fn note_intact(&mut self, read: &Loss) {
         for offset in 0..read.crcs.len() as u64 {
             let lba: Option<u64> = address(read.source, read.at + offset);
-            if lba.is_some_and(|lba| self.repairs.lost.births_at(read.group, lba).next().is_some()) {
+            if lba.is_some_and(|lba| self.lost.births_at(read.group, lba).next().is_some()) {
                 self.repairs.known.healed(read.block + offset);
                 self.note_finding(read.group, lba, read.block + offset, Verdict::Intact);
             }

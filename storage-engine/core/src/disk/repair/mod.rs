@@ -120,12 +120,11 @@ pub(crate) struct Repairs {
     known: known::KnownDamage,
     totals: DamageCounts,
     ended: VecDeque<Ended>,
-    pub(crate) findings: VecDeque<findings::Finding>,
-    pub(crate) lost: lost::LostList,
+    findings: VecDeque<findings::Finding>,
     /// A retry of the listed blocks was asked for, and has not ended.
-    pub(crate) is_retry_owed: bool,
+    is_retry_owed: bool,
     /// The drive has shown a bad sector since the last whole surface scan.
-    pub(crate) is_surface_owed: bool,
+    is_surface_owed: bool,
     /// The disks with a fenced replica of each volume.
     donors: BTreeMap<GroupId, Vec<DiskId>>,
 }
@@ -153,7 +152,6 @@ impl Repairs {
             totals: DamageCounts::default(),
             ended: VecDeque::new(),
             findings: VecDeque::new(),
-            lost: lost::LostList::default(),
             is_retry_owed: false,
             is_surface_owed: false,
             donors: BTreeMap::new(),
@@ -235,6 +233,30 @@ impl Repairs {
         self.ended.retain(|ended| ended.group != group);
         self.findings.retain(|finding| finding.group != group);
         self.donors.remove(&group);
+    }
+
+    pub(crate) fn first_finding(&self) -> Option<findings::Finding> {
+        self.findings.front().copied()
+    }
+
+    pub(crate) fn pop_finding(&mut self) {
+        self.findings.pop_front();
+    }
+
+    pub(crate) const fn is_retry_owed(&self) -> bool {
+        self.is_retry_owed
+    }
+
+    pub(crate) const fn note_retry(&mut self, is_owed: bool) {
+        self.is_retry_owed = is_owed;
+    }
+
+    pub(crate) const fn is_surface_owed(&self) -> bool {
+        self.is_surface_owed
+    }
+
+    pub(crate) const fn end_surface_scan(&mut self) {
+        self.is_surface_owed = false;
     }
 }
 

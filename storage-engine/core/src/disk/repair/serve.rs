@@ -165,7 +165,7 @@ impl DiskContext {
             let was_known: bool = self.repairs.known.is_lost(block);
             self.note_damage(group, block, wanted.crc, read.as_deref().map_err(|fault| *fault));
             // A crash may have taken a placeholder off the list.
-            let is_unlisted: bool = !was_known && self.repairs.lost.births_at(group, wanted.at).next().is_none();
+            let is_unlisted: bool = !was_known && self.lost.births_at(group, wanted.at).next().is_none();
             if is_unlisted || !self.repairs.known.is_lost(block) {
                 self.note_finding(group, address(source, wanted.at), block, Verdict::Suspect);
             }

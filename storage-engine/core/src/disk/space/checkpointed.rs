@@ -43,11 +43,11 @@ impl LogOrigin {
 #[derive(Default)]
 pub(crate) struct CheckpointChunks {
     /// Each with the generation of the checkpoint that wrote it, in ascending order.
-    pub(crate) chunks: Vec<(u64, ChunkPlace)>,
+    chunks: Vec<(u64, ChunkPlace)>,
     /// `None` before the first checkpoint.
-    pub(crate) origin: Option<LogOrigin>,
+    origin: Option<LogOrigin>,
     /// One is damaged, and no checkpoint has begun since.
-    pub(crate) is_damaged: bool,
+    is_damaged: bool,
     /// The generation of the last durable checkpoint, of the last one that began, and of the one that somebody waits for.
     durable: u64,
     begun: u64,
@@ -88,8 +88,14 @@ impl CheckpointChunks {
     }
 
     /// A checkpoint is durable, or was loaded.
-    pub(crate) fn set(&mut self, generation: u64, table: &[ChunkPlace], directory: Option<&Directory>) {
-        (self.durable, self.begun) = (generation, generation);
+    pub(crate) fn set(
+        &mut self,
+        generation: u64,
+        table: &[ChunkPlace],
+        directory: Option<&Directory>,
+        origin: Option<LogOrigin>,
+    ) {
+        (self.durable, self.begun, self.origin) = (generation, generation, origin);
         let listed = directory.iter().flat_map(|directory| &directory.chunks);
         let listed = listed.map(
             |&DirectoryChunk {
@@ -101,5 +107,18 @@ impl CheckpointChunks {
         );
         self.chunks = listed.chain(table.iter().map(|place| (generation, *place))).collect();
         self.chunks.sort_unstable();
+    }
+
+    pub(crate) fn chunks(&self) -> &[(u64, ChunkPlace)] {
+        &self.chunks
+    }
+
+    /// Where recovery would look for the log, on a disk with this many segments.
+    pub(crate) fn log_start(&self, segment_count: u32) -> Option<LogStart> {
+        self.origin.as_ref().map(|origin| origin.start(segment_count))
+    }
+
+    pub(crate) const fn is_damaged(&self) -> bool {
+        self.is_damaged
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct DiscardedMaps {
     /// How many of them each segment has.
     pages: BTreeMap<u32, usize>,
     /// A page could not be read, so its blocks stay counted.
-    pub(crate) has_leaked: bool,
+    has_leaked: bool,
 }
 
 impl DiscardedMaps {
@@ -104,6 +104,11 @@ impl DiscardedMaps {
     fn done(&mut self, segment: u32) {
         let left: Option<usize> = self.pages.remove(&segment).filter(|pages| *pages > 1);
         self.pages.extend(left.map(|pages| (segment, pages - 1)));
+    }
+
+    /// Whether blocks stay counted although nothing is left to do.
+    pub(crate) fn has_only_leaks(&self) -> bool {
+        self.has_leaked && self.is_empty()
     }
 }
 

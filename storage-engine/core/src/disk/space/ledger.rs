@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 
-use super::waiters::Waiters;
+use super::waiters::{Demand, Waiters};
 use super::writers::Writers;
 use crate::capacity::{
     LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
@@ -63,11 +63,11 @@ pub(crate) struct Ledger {
     extra: usize,
     /// Of each state transfer, and their sum.
     transfers: BTreeMap<GroupId, Booking>,
-    pub(super) booked: Booking,
+    booked: Booking,
     /// When a deleted snapshot was last merged a step further.
-    pub(crate) merged: Option<Timestamp>,
-    pub(crate) writers: Writers,
-    pub(crate) waiters: Waiters,
+    merged: Option<Timestamp>,
+    writers: Writers,
+    waiters: Waiters,
 }
 
 impl Ledger {
@@ -140,6 +140,31 @@ impl Ledger {
 
     fn limit_blocks(&self, may_overdraw: bool) -> u64 {
         self.capacity_blocks + u64::from(may_overdraw) * self.capacity_blocks / OVERDRAFT_PART
+    }
+
+    pub(super) const fn transfer_blocks(&self) -> u64 {
+        self.booked.reserved_blocks
+    }
+
+    pub(crate) const fn writers(&self) -> &Writers {
+        &self.writers
+    }
+
+    pub(crate) fn note_write(&mut self, group: GroupId, bytes: u64, now: Timestamp) {
+        self.writers.wrote(group, bytes, now);
+    }
+
+    pub(crate) fn note_demand(&mut self, group: GroupId, demand: Demand, now: Timestamp) {
+        self.waiters.set(group, demand, now);
+    }
+
+    pub(crate) const fn note_merge(&mut self, now: Timestamp) {
+        self.merged = Some(now);
+    }
+
+    pub(crate) fn tick(&mut self, now: Timestamp) {
+        self.writers.tick(now);
+        self.waiters.tick(now);
     }
 }
 

@@ -81,7 +81,7 @@ pub(crate) struct Segments {
     /// How many have the roles `Data`, `Cold` and `Index`.
     filled: [u32; 3],
     /// Which blocks are counted, as far as that is known.
-    pub(crate) live: Option<LiveBlocks>,
+    live: Option<LiveBlocks>,
 }
 
 impl Segments {
@@ -331,5 +331,22 @@ impl Segments {
     pub(crate) fn segment_of(&self, block: u64) -> u32 {
         let segment = self.geometry.segment_of(block * BLOCK_BYTES);
         segment.expect("a block of a segment")
+    }
+
+    pub(crate) const fn bitmap(&self) -> Option<&LiveBlocks> {
+        self.live.as_ref()
+    }
+
+    pub(crate) const fn bitmap_mut(&mut self) -> Option<&mut LiveBlocks> {
+        self.live.as_mut()
+    }
+
+    /// Settles the bitmap of live blocks, and creates it first if there is none.
+    pub(crate) fn settle_bitmap(&mut self, disk_blocks: u64) {
+        self.live.get_or_insert_with(|| LiveBlocks::new(disk_blocks)).settle();
+    }
+
+    pub(crate) fn drop_bitmap(&mut self) {
+        self.live = None;
     }
 }

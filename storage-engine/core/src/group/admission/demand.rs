@@ -72,7 +72,7 @@ impl Group {
             blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),
             rank: wire.room_blocks & !DISPENSABLE,
         };
-        context.ledger.waiters.set(wire.group, demand, context.now);
+        context.ledger.note_demand(wire.group, demand, context.now);
         self.admission.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
     }
 
@@ -98,8 +98,7 @@ impl Group {
             self.admission.waiting.asked = now;
             context
                 .ledger
-                .waiters
-                .set(self.spec.group, self.admission.waiting.demand(now), now);
+                .note_demand(self.spec.group, self.admission.waiting.demand(now), now);
         }
         is_granted
     }

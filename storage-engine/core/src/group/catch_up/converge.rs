@@ -81,7 +81,7 @@ impl Intake {
         self.rate.0 += link_bytes.saturating_sub(self.link_bytes.replace(link_bytes).unwrap_or(link_bytes));
         self.written_per_s = self
             .written_per_s
-            .max(context.ledger.writers.bytes_per_s(context.config.timing.tick));
+            .max(context.ledger.writers().bytes_per_s(context.config.timing.tick));
     }
 
     /// Whether most of it is for other volumes, and half of it would leave all writers together above their floor.
@@ -282,7 +282,7 @@ impl Group {
             && laggard.reading_ticks.count_ones() < u16::BITS / 2
             && !laggard.intake.is_ample(context, laggard.rate);
         let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
-        let share: u64 = DISK_FLOOR_MIN.div_ceil(context.ledger.writers.shares());
+        let share: u64 = DISK_FLOOR_MIN.div_ceil(context.ledger.writers().shares());
         let floor: u64 = share.max(self.catch_up.convergence.free_rate.bytes_per_s(context) / part);
         if laggard.rate.bytes_per_s(context) > floor {
             laggard.above_floor_until = context

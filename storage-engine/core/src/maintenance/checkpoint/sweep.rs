@@ -89,7 +89,7 @@ impl Sweep {
             + index.leaves / ROUND_CHECKPOINTS_MAX
             + 1;
         let segments_max: u64 = 1 + index.bytes() * SPARSE_PART / context.config.geometry.segment_size;
-        match self.directory.as_ref().filter(|_| !context.checkpointed.is_damaged) {
+        match self.directory.as_ref().filter(|_| !context.checkpointed.is_damaged()) {
             Some(directory)
                 if leaves < index.leaves
                     && self.segments.len() as u64 <= segments_max

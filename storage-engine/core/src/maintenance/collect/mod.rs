@@ -150,7 +150,9 @@ impl Collector {
 
     /// A group is dropped from the disk: nothing of it is alive any more.
     pub(crate) fn forget(&mut self, context: &mut DiskContext, group: GroupId) {
-        context.segments.live.iter_mut().for_each(|live| live.forget(group));
+        if let Some(live) = context.segments.bitmap_mut() {
+            live.forget(group);
+        }
         if let Some(victim) = &mut self.victim {
             victim.forget(group);
         }
@@ -437,7 +439,7 @@ impl Collector {
             let is_moved = match groups.get_mut(&moving.group) {
                 // It was repaired while its placeholder was written, or may be soon.
                 Some(_) if moving.is_lost && !context.stays_lost(moving.from) => Ok(false),
-                Some(group) => group.relocate(&moving.named(), new, context.segments.live.as_ref()),
+                Some(group) => group.relocate(&moving.named(), new, context.segments.bitmap()),
                 None => Ok(false),
             };
             match is_moved {
@@ -447,10 +449,7 @@ impl Collector {
                     context.segments.born(DiskRun::new(new, count));
                     moved += count;
                     if moving.is_lost {
-                        context
-                            .repairs
-                            .lost
-                            .insert(moving.group, moving.lba, moving.birth, LogIndex(0));
+                        context.lost.insert(moving.group, moving.lba, moving.birth, LogIndex(0));
                     }
                     note_moved(runs.entry(moving.group).or_default(), moving, new);
                 }
@@ -498,7 +497,7 @@ impl Collector {
         if context.segments.live_in(segment) > 0 {
             let obstacle: Obstacle = match is_damaged {
                 true => Obstacle::Damage,
-                false if context.discarded.has_leaked && context.discarded.is_empty() => Obstacle::Leak,
+                false if context.discarded.has_only_leaks() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
             let readable: Option<Readable> = control.as_ref().and_then(Control::result).filter(|_| has_failed);
@@ -527,13 +526,9 @@ impl Collector {
 fn update_bitmap(context: &mut DiskContext) {
     let disk_blocks: u64 = context.config.geometry.end() / BLOCK_BYTES;
     if !context.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
-        context.segments.live = None;
+        context.segments.drop_bitmap();
     } else if context.discarded.is_settled() {
-        context
-            .segments
-            .live
-            .get_or_insert_with(|| LiveBlocks::new(disk_blocks))
-            .settle();
+        context.segments.settle_bitmap(disk_blocks);
     }
 }
 

@@ -1,7 +1,5 @@
 //! Defragmentation: chooses the next blocks of a volume to rewrite sequentially.
 
-use std::ops::Range;
-
 use super::leaves::Groups;
 use crate::disk::DiskContext;
 use crate::disk::defrag::{VolumePart, is_in_pieces};
@@ -14,7 +12,7 @@ const FIXED_PART: usize = 8;
 /// Looks at the next blocks on the list, at most so many, and gives them in the order of the disk if they are worth it. One look a turn: a
 /// long list of parts that are not worth it must not keep the disk's clients waiting.
 pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) -> Option<Vec<Moving>> {
-    let VolumePart { group, blocks } = context.defrag.parts.front().cloned()?;
+    let VolumePart { group, blocks } = context.defrag.first()?;
     let data = match groups.get(&group) {
         Some(state) => match state.data_in(blocks.clone()) {
             Ok(data) => data,
@@ -29,7 +27,7 @@ pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) 
         .into_iter()
         .take(usize::try_from(blocks_max).unwrap_or(0))
         .collect();
-    go_on_behind(context, &blocks, stretch.last().map(|last| last.lba));
+    context.defrag.advance(&blocks, stretch.last().map(|last| last.lba));
     let in_all = stretch.len();
     let is_worth_it = is_in_pieces(in_all as u64, pieces(&stretch));
     let can_move = |moving: &Moving| {
@@ -39,7 +37,9 @@ pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) 
     let mut moving: Vec<Moving> = stretch.into_iter().filter(can_move).collect();
     let fixed = in_all - moving.len();
     if fixed > in_all / FIXED_PART {
-        context.defrag.is_held_by_log |= is_worth_it;
+        if is_worth_it {
+            context.defrag.wait_for_log();
+        }
         return None;
     }
     if !is_in_pieces(moving.len() as u64, pieces(&moving)) {
@@ -47,15 +47,6 @@ pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) 
     }
     moving.sort_unstable_by_key(|moving| moving.from);
     Some(moving)
-}
-
-/// The first part on the list is looked at up to a block, or to its end.
-fn go_on_behind(context: &mut DiskContext, blocks: &Range<u64>, last: Option<u64>) {
-    let next = last.map_or(blocks.end, |last| last + 1);
-    match context.defrag.parts.front_mut() {
-        Some(part) if next < blocks.end => part.blocks.start = next,
-        _ => drop(context.defrag.parts.pop_front()),
-    }
 }
 
 /// In how many places of the disk blocks lie that follow each other in the volume.

@@ -384,7 +384,7 @@ impl Victim {
     pub(super) fn sift(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         while let Some(named) = self.named.front() {
             if let Some(group) = groups.get(&named.group) {
-                match group.if_live(named, context.segments.live.as_mut()) {
+                match group.if_live(named, context.segments.bitmap_mut()) {
                     Ok(live) => self.wanted.extend(live),
                     Err(_) => break,
                 }
@@ -397,7 +397,7 @@ impl Victim {
             .is_some_and(|first| !is_awaited(context, groups, first))
         {
             for named in &self.named {
-                if named.needs_leaves(context.segments.live.as_ref()) {
+                if named.needs_leaves(context.segments.bitmap()) {
                     load_for(context, groups, named);
                 }
             }

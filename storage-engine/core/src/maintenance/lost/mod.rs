@@ -43,8 +43,7 @@ impl LostReview {
     /// Does what is due. It costs a disk without lost blocks three comparisons.
     #[inline]
     pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &Groups) {
-        let repairs = &context.repairs;
-        if !(repairs.findings.is_empty() && repairs.lost.is_empty() && repairs.lost.is_saved()) {
+        if !(context.repairs.first_finding().is_none() && context.lost.is_empty() && context.lost.is_saved()) {
             self.review(context, groups);
         }
     }
@@ -56,7 +55,7 @@ impl LostReview {
             self.retry.after_change(context.now);
         }
         self.retry.step(context, groups);
-        if !context.repairs.lost.is_saved() && context.now >= self.next_save {
+        if !context.lost.is_saved() && context.now >= self.next_save {
             self.next_save = context.now.after(SAVE_PAUSE);
             context.checkpointed.request();
         }
@@ -69,7 +68,7 @@ impl LostReview {
 
     /// The link to a disk has come up.
     pub(crate) fn peer_up(&mut self, context: &DiskContext, groups: &Groups, disk: DiskId) {
-        let mut listed = context.repairs.lost.groups_from(GroupId(0));
+        let mut listed = context.lost.groups_from(GroupId(0));
         if listed.any(|group| {
             groups
                 .get(&group)
@@ -81,7 +80,7 @@ impl LostReview {
 }
 
 fn take_findings(context: &mut DiskContext, groups: &Groups) {
-    while let Some(finding) = context.repairs.findings.front().copied() {
+    while let Some(finding) = context.repairs.first_finding() {
         if let Some(group) = groups.get(&finding.group) {
             let (lba, block): (Lba, DiskBlock) = (Lba(finding.lba), DiskBlock(finding.block));
             match group.map().look(|map| map.stamp_of(lba, block)) {
@@ -90,15 +89,15 @@ fn take_findings(context: &mut DiskContext, groups: &Groups) {
                 Err(missing) => return context.load(finding.group, group.map(), missing),
             }
         }
-        context.repairs.findings.pop_front();
+        context.repairs.pop_finding();
     }
 }
 
 fn take_finding(context: &mut DiskContext, replica: &Group, finding: Finding, stamp: Stamp) {
     let Finding { group, lba, block, .. }: Finding = finding;
     match finding.verdict {
-        Verdict::Lost => context.repairs.lost.insert(group, lba, stamp.birth, LogIndex(0)),
-        Verdict::Intact => context.repairs.lost.remove(group, lba, stamp.birth),
+        Verdict::Lost => context.lost.insert(group, lba, stamp.birth, LogIndex(0)),
+        Verdict::Intact => context.lost.remove(group, lba, stamp.birth),
         Verdict::Suspect if context.repairs.is_about(&(block..block + 1)) => {}
         Verdict::Suspect => {
             let loss: Loss = Loss {

@@ -76,19 +76,14 @@ impl Retry {
             && self.request_next(context, groups, cursor)
         {}
         self.is_asked &= self.cursor.is_some();
-        context.repairs.is_retry_owed = self.is_next_asked || self.is_asked;
+        context.repairs.note_retry(self.is_next_asked || self.is_asked);
     }
 
     /// Returns whether the round can go on in this turn.
     fn request_next(&mut self, context: &mut DiskContext, groups: &Groups, cursor: Cursor) -> bool {
-        let word: Option<LostWord> = context.repairs.lost.word(cursor.group, cursor.from);
+        let word: Option<LostWord> = context.lost.word(cursor.group, cursor.from);
         let Some((word, group)) = word.zip(groups.get(&cursor.group)) else {
-            self.cursor = context
-                .repairs
-                .lost
-                .groups_from(cursor.group.next())
-                .next()
-                .map(Cursor::at);
+            self.cursor = context.lost.groups_from(cursor.group.next()).next().map(Cursor::at);
             return true;
         };
         let key: WordKey = (word.lba, word.birth);

@@ -48,7 +48,7 @@ impl Survey {
             return false;
         };
         for _ in 0..STEP_WORDS {
-            let Some(word) = context.repairs.lost.word(walk.group, walk.from) else {
+            let Some(word) = context.lost.word(walk.group, walk.from) else {
                 return walk.publish(context);
             };
             if let Err(missing) = walk.visit(context, group, word) {
@@ -62,16 +62,16 @@ impl Survey {
 
     fn begin(&mut self, context: &mut DiskContext, groups: &Groups) -> Option<Walk> {
         while context.now >= self.next_round {
-            let Some(number) = context.repairs.lost.groups_from(self.from).next() else {
+            let Some(number) = context.lost.groups_from(self.from).next() else {
                 (self.from, self.next_round) = (GroupId(0), context.now.after(PAUSE));
                 break;
             };
             self.from = number.next();
             let Some(group) = groups.get(&number) else {
-                context.repairs.lost.forget(number);
+                context.lost.forget(number);
                 continue;
             };
-            if let Some(version) = context.repairs.lost.outdated(number, group.applied()) {
+            if let Some(version) = context.lost.outdated(number, group.applied()) {
                 return Some(Walk {
                     group: number,
                     from: Bound::Unbounded,
@@ -103,7 +103,7 @@ impl Walk {
         }
         let key: WordKey = (word.lba, word.birth);
         if !group.awaits(word.entry) {
-            context.repairs.lost.remove_bits(self.group, key, !present);
+            context.lost.remove_bits(self.group, key, !present);
         }
         self.from = Bound::Excluded(key);
         Ok(())
@@ -121,9 +121,9 @@ impl Walk {
             ranges: ranges.into(),
             is_truncated: false,
         };
-        let has_grown: bool = shown.blocks() > context.repairs.lost.shown(self.group).blocks();
-        if context.repairs.lost.show(self.group, shown, self.begun_at) {
-            context.beats.changed.insert(self.group);
+        let has_grown: bool = shown.blocks() > context.lost.shown(self.group).blocks();
+        if context.lost.show(self.group, shown, self.begun_at) {
+            context.beats.note_change(self.group);
         }
         has_grown
     }

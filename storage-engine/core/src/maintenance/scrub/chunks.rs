@@ -20,13 +20,13 @@ pub(super) struct ChunkScrub {
 impl ChunkScrub {
     pub(super) fn new(context: &DiskContext) -> Self {
         Self {
-            unread: context.checkpointed.chunks.clone(),
+            unread: context.checkpointed.chunks().to_vec(),
         }
     }
 
     /// What to read next; `None` when all was read. Chunks that are not needed any more are passed over.
     pub(super) fn next(&mut self, context: &DiskContext) -> Option<ReadRange> {
-        let is_gone = |own: &mut (u64, ChunkPlace)| context.checkpointed.chunks.binary_search(own).is_err();
+        let is_gone = |own: &mut (u64, ChunkPlace)| context.checkpointed.chunks().binary_search(own).is_err();
         while self.unread.pop_if(is_gone).is_some() {}
         let (_, ChunkPlace { block, blocks }) = *self.unread.last()?;
         Some(ReadRange {

@@ -29,13 +29,14 @@ impl Ending {
         let is_late: bool = context.now.since(self.since) > TIMEOUT;
         let repairs = &context.repairs;
         if self.generation.is_none() {
-            let is_retried: bool = repairs.lost.is_empty() || !repairs.is_retry_owed;
+            let is_retried: bool = context.lost.is_empty() || !repairs.is_retry_owed();
             let is_written: bool = repairs.write_backs() == 0 && !context.is_clearing();
-            let is_settled: bool = is_retried && is_written && repairs.findings.is_empty() && repairs.lost.is_shown();
+            let is_settled: bool =
+                is_retried && is_written && repairs.first_finding().is_none() && context.lost.is_shown();
             if !is_settled && !is_late {
                 return None;
             }
-            if !repairs.lost.is_saved() {
+            if !context.lost.is_saved() {
                 context.checkpointed.request();
             }
         }

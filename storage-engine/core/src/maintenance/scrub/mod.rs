@@ -213,7 +213,7 @@ impl Scrub {
                 context,
                 groups,
                 self.settings.bytes_per_s,
-                context.repairs.is_surface_owed,
+                context.repairs.is_surface_owed(),
             );
         }
         if self.pass.as_ref().is_some_and(|pass| context.now >= pass.next) {
@@ -248,7 +248,7 @@ impl Scrub {
         }
         if let Some(surface) = pass.surface.take() {
             pass.bad_segments = surface.end(context);
-            context.repairs.is_surface_owed = false;
+            context.repairs.end_surface_scan();
             return self.begin_round(context, true);
         }
         if let Some(unused) = pass.unused.take() {
@@ -359,12 +359,12 @@ impl Scrub {
         let Some(pass) = self.pass.take().filter(|pass| pass.scope == Scope::Disk) else {
             return;
         };
-        if pass.overflows_before == context.repairs.lost.overflows() {
-            context.repairs.lost.complete();
+        if pass.overflows_before == context.lost.overflows() {
+            context.lost.complete();
         }
         let mut report: ScrubReport = pass.report(context);
         // A block may have been repaired since the pass met it, such as from another local version.
-        let unlisted: u64 = pass.lost_blocks.saturating_sub(context.repairs.lost.blocks());
+        let unlisted: u64 = pass.lost_blocks.saturating_sub(context.lost.blocks());
         report.damage.unrepairable -= unlisted.min(report.damage.repaired);
         let repaired: u64 = pass.corrupt_structures - pass.corrupt_in_round;
         let is_unreadable: bool = matches!(fitness, Fitness::Unreadable | Fitness::NotRewritten);
@@ -429,7 +429,7 @@ impl Scrub {
         };
         *found = match result {
             Ok(data) if blocks_match(data, &stretch.crcs) || mutated!(context.seeded, ScrubUnchecked) => {
-                if context.repairs.lost.has(stretch.group) {
+                if context.lost.has(stretch.group) {
                     context.note_intact(&stretch.loss(None));
                 }
                 Found::Whole

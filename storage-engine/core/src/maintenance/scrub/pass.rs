@@ -131,7 +131,7 @@ impl Pass {
             blocks: 0,
             blocks_expected: 0,
             damage_before: context.repairs.totals(),
-            overflows_before: context.repairs.lost.overflows(),
+            overflows_before: context.lost.overflows(),
             lost_blocks: 0,
             lost_in_log: 0,
             corrupt_structures: 0,

@@ -58,7 +58,7 @@ impl Scrub {
         if !is_reading && !has_moved && !is_moving {
             return true;
         }
-        let is_late: bool = match context.repairs.is_surface_owed {
+        let is_late: bool = match context.repairs.is_surface_owed() {
             true => waited > WIND_DOWN_WITH_BAD_SECTORS,
             // It has had its time, unless the log has moved.
             false => waited > WIND_DOWN || (is_first_call && !has_moved && !is_moving),

@@ -67,8 +67,10 @@ pub(super) struct UnusedScrub {
 impl UnusedScrub {
     pub(super) fn new(context: &DiskContext) -> Self {
         let geometry: Geometry = context.config.geometry;
-        let origin = context.checkpointed.origin.as_ref();
-        let start: LogStart = origin.map(|own| own.start(geometry.segment_count)).unwrap_or_default();
+        let start: LogStart = context
+            .checkpointed
+            .log_start(geometry.segment_count)
+            .unwrap_or_default();
         let mut scrub: Self = Self {
             recovery: Box::new(Recovery::new(context.config.disk, geometry, start)),
             last_io: 0,

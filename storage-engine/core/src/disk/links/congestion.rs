@@ -17,8 +17,8 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 
-use super::DiskContext;
-use super::beats::blank;
+use crate::disk::DiskContext;
+use crate::disk::beats::blank;
 use crate::time::Timestamp;
 
 /// The group that receipts name.
@@ -131,7 +131,7 @@ impl DiskContext {
         if !self.is_any_congested()
             || !self
                 .beats
-                .ticks
+                .ticks()
                 .is_multiple_of(self.config.timing.heartbeat_ticks.into())
         {
             return;

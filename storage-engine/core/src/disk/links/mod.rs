@@ -1,12 +1,17 @@
 //! The links to other cores, and the window of each: how much payload may be in flight, and who waits for it (RFC 0016).
 
+pub(crate) mod congestion;
+pub(crate) mod grants;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_api::ids::{DiskId, GroupId};
+use cairn_format::peer::PeerMessage;
 
-use super::DiskContext;
-use super::congestion::Congestion;
+use self::congestion::Congestion;
 use super::send_queue::SEND_BYTES_MAX;
+use super::{DiskContext, message_bytes};
+use crate::event::Effect;
 use crate::time::Timestamp;
 
 /// Appends, gateways' writes and replies to reads each have a window, and together they must fit a link's queue.
@@ -15,9 +20,9 @@ const WINDOWS_PER_LINK: usize = 3;
 pub(crate) const LIGHT_BYTES_MAX: usize = SEND_BYTES_MAX;
 
 #[derive(Debug, Default)]
-pub(super) struct Link {
+struct Link {
     /// In the driver's queue.
-    pub(super) queued_bytes: usize,
+    queued_bytes: usize,
     /// What has left it.
     sent_bytes: u64,
     /// Of appends that the peer has not acknowledged.
@@ -25,14 +30,14 @@ pub(super) struct Link {
     /// What light volumes have sent past waiting leaders since the last turn. Beyond a window they wait too, or no turn might come.
     bypassed_bytes: usize,
     /// A smaller window than usual, and until when it holds.
-    pub(super) grant: Option<(usize, Timestamp)>,
+    grant: Option<(usize, Timestamp)>,
     /// Leaders that wait for the window, and gateways that wait for the queue.
     leaders: VecDeque<GroupId>,
     gateways: VecDeque<GroupId>,
     /// The peer has announced that it serves state transfers as streams.
-    pub(super) serves_streams: bool,
+    serves_streams: bool,
     /// The peer has announced that it takes placeholders of lost blocks.
-    pub(super) takes_placeholders: bool,
+    takes_placeholders: bool,
 }
 
 /// Whose turn it is at a link.
@@ -44,19 +49,19 @@ pub(crate) enum Turn {
 
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    pub(super) up: BTreeMap<DiskId, Link>,
+    up: BTreeMap<DiskId, Link>,
     /// Those that are slow and full.
-    pub(super) congested: BTreeMap<DiskId, Congestion>,
+    congested: BTreeMap<DiskId, Congestion>,
     /// When each peer last connected to this core.
     accepted: BTreeMap<DiskId, Timestamp>,
     /// Those for which somebody waits.
     contended: BTreeSet<DiskId>,
     /// A full queue has drained since turns were last given. The driver reports that after it has polled.
-    pub(crate) has_drained_for_waiters: bool,
+    has_drained_for_waiters: bool,
     /// The gateway whose turn it is.
     admitted: Option<GroupId>,
     /// The gateways that share the window to each disk, which may be this one.
-    pub(crate) busy_gateways: BTreeMap<DiskId, BTreeSet<GroupId>>,
+    busy_gateways: BTreeMap<DiskId, BTreeSet<GroupId>>,
 }
 
 impl Links {
@@ -131,6 +136,28 @@ impl Links {
     pub(crate) fn is_any_contended(&self) -> bool {
         !self.contended.is_empty() || self.has_drained_for_waiters
     }
+
+    pub(crate) const fn has_drained_for_waiters(&self) -> bool {
+        self.has_drained_for_waiters
+    }
+
+    /// Adds a gateway to those that share the window to a disk, and returns their number.
+    pub(crate) fn share_window(&mut self, disk: DiskId, gateway: GroupId) -> usize {
+        let busy: &mut BTreeSet<GroupId> = self.busy_gateways.entry(disk).or_default();
+        busy.insert(gateway);
+        busy.len()
+    }
+
+    /// Takes its share of a window from each gateway that is no longer busy with that disk.
+    pub(crate) fn release_shares(&mut self, busy_with: impl Fn(&GroupId) -> Option<DiskId>) {
+        if self.busy_gateways.is_empty() {
+            return;
+        }
+        self.busy_gateways.retain(|disk, gateways| {
+            gateways.retain(|gateway| busy_with(gateway) == Some(*disk));
+            !gateways.is_empty()
+        });
+    }
 }
 
 impl Link {
@@ -172,6 +199,16 @@ impl Link {
 }
 
 impl DiskContext {
+    /// Queues a message to another core; false if its link is down.
+    pub(crate) fn send(&mut self, to: DiskId, message: PeerMessage) -> bool {
+        let Some(link) = self.links.up.get_mut(&to) else {
+            return false;
+        };
+        link.queued_bytes += message_bytes(&message);
+        self.io.emit(Effect::Send { to, message });
+        true
+    }
+
     /// The window to a disk that has not asked for less.
     pub(crate) const fn window_bytes_max(&self) -> usize {
         self.config.limits.link_bytes_max / WINDOWS_PER_LINK

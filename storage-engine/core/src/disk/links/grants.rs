@@ -12,9 +12,9 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 
-use super::DiskContext;
-use super::beats::blank;
-use super::links::LIGHT_BYTES_MAX;
+use super::LIGHT_BYTES_MAX;
+use crate::disk::DiskContext;
+use crate::disk::beats::blank;
 use crate::time::Timestamp;
 
 /// The group that grants name.
