@@ -235,7 +235,7 @@ pub async fn run(
                 tracing::info!(signal, "stopping");
                 Ok(())
             }
-            () = engine.probation.disowned.notified() => Err(DaemonError::Fatal(
+            () = engine.probation.disowned() => Err(DaemonError::Fatal(
                 "the disks of this machine belong to a node with another name: start the engine again, as a new node".to_owned(),
             )),
             reason = fatal.recv() => Err(DaemonError::Fatal(reason.unwrap_or_else(|| "all tasks ended".to_owned()))),

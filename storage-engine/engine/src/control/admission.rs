@@ -24,7 +24,7 @@ pub(super) struct Turn<'a> {
 /// On the meta leader: looks at the cluster, and waits for the turn.
 pub(super) async fn turn(engine: &Arc<Engine>) -> Result<Turn<'_>, Status> {
     let seen: Observation = observe::everything(engine, &*engine.meta.barrier().await?).await;
-    let held: MutexGuard<'_, ()> = engine.planning.admission.lock().await;
+    let held: MutexGuard<'_, ()> = engine.planning.lock_admission().await;
     Ok(Turn {
         catalogue: engine.meta.view(),
         seen,

@@ -49,7 +49,7 @@ pub(crate) async fn serve(
     let changed: Option<BTreeSet<RecordId>> = changes(&engine.meta, known, &catalogue);
     let is_large: bool = changed.is_none() && catalogue.volumes.len() > SMALL_VOLUMES_MAX;
     let turn: Option<OwnedSemaphorePermit> = is_large
-        .then(|| Arc::clone(&engine.planning.transfers).try_acquire_owned())
+        .then(|| engine.planning.try_begin_transfer())
         .transpose()
         .map_err(|_| Status::unavailable("other engines are being sent the catalogue: ask again"))?;
     let bytes: Vec<u8> = match &changed {

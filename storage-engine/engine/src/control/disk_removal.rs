@@ -54,7 +54,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
     }
     let view: Arc<Catalogue> = engine.meta.view();
     let groups: BTreeSet<GroupId> = regions.iter().flat_map(|region| view.groups_on(*region)).collect();
-    let planner = engine.planning.planner.lock().await;
+    let planner = engine.planning.lock_planner().await;
     let waiting: Option<&String> = groups.iter().find_map(|group| planner.findings().waiting.get(group));
     Ok(api::DiskRemoval {
         done: regions.iter().all(|region| view.is_taken_out(*region)),

@@ -78,8 +78,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
         let permit: Permit =
             engine
                 .planning
-                .planner
-                .lock()
+                .lock_planner()
                 .await
                 .permit(&catalogue, &seen, node, &asked.holder, engine.planning.now());
         let reason: String = match permit {

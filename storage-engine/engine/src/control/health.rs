@@ -59,7 +59,7 @@ pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: St
 }
 
 async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
-    let planner = engine.planning.planner.lock().await;
+    let planner = engine.planning.lock_planner().await;
     let (found, verdicts, isolations) = (
         planner.findings(),
         engine.planning.verdicts(),
@@ -129,7 +129,7 @@ pub(super) async fn explain(
 ) -> Result<api::Explanation, Status> {
     let group = lookup::group(&catalogue, &asked.name)?;
     let seen = observe::everything(engine, &catalogue).await;
-    let mut planner = engine.planning.planner.lock().await;
+    let mut planner = engine.planning.lock_planner().await;
     planner.note_progress(&catalogue, &seen, engine.planning.now());
     let Explanation { replicas, plan, writes } = planner.explain(&catalogue, &seen, &group);
     let plan: String = no_leader.map_or(plan, |why| format!("nothing can be rebuilt or moved, since {why}"));

@@ -157,7 +157,7 @@ pub(super) async fn set_policy(engine: &Engine, group: GroupId, change: PolicyCh
         .execute(&MaintenanceCommand::SetPolicy { group, change }.into())
         .await?;
     if is_strict {
-        engine.planning.planner.lock().await.plan_soon();
+        engine.planning.lock_planner().await.plan_soon();
     }
     Ok(())
 }

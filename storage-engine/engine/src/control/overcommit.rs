@@ -27,7 +27,7 @@ pub(super) async fn admit<'a>(
     let view: Arc<Catalogue> = engine.meta.view();
     let capacities: BTreeMap<DiskId, u64> =
         observe::disks(engine, &view, &observe::reported(engine, &view).await).capacities;
-    let held: MutexGuard<'a, ()> = engine.planning.provisioning.lock().await;
+    let held: MutexGuard<'a, ()> = engine.planning.lock_provisioning().await;
     let view: Arc<Catalogue> = engine.meta.view();
     if let Some((pool, bytes)) = wanted(&view).filter(|(_, bytes)| *bytes > 0) {
         check(&view, &capacities, percent, &pool, bytes).map_err(Status::failed_precondition)?;

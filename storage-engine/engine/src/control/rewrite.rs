@@ -42,7 +42,7 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
             rewrite: Some(record(&catalogue, volume, now_unix_s())),
             ..Protection::default()
         };
-        let _turn = engine.planning.admission.lock().await;
+        let _turn = engine.planning.lock_admission().await;
         engine
             .meta
             .execute(&Command::Undo(UndoCommand::Protect(volume.group, change)))

@@ -165,7 +165,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
 }
 
 pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequest) -> Result<api::Volume, Status> {
-    let _turn = engine.planning.sleeping.lock().await;
+    let _turn = engine.planning.lock_sleeping().await;
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let asked: api::SleepOrder = request.order.unwrap_or_default();
     let (volume, path): (&VolumeRecord, String) = (
@@ -299,7 +299,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
 
 async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Result<api::Volume, Status> {
     // An attempt that is under way takes a moment.
-    drop(engine.planning.sleeping.lock().await);
+    drop(engine.planning.lock_sleeping().await);
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if volume.policy.tier.is_asleep {

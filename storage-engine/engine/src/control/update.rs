@@ -106,7 +106,7 @@ async fn apply(
     };
     commit(engine, &update, actor).await?;
     if zone_turn.take().is_some() || update.is_strict == Some(true) {
-        engine.planning.planner.lock().await.plan_soon();
+        engine.planning.lock_planner().await.plan_soon();
     }
     engine.signals.wake();
     settings::present(engine, volume.group).await

@@ -50,7 +50,7 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
         }
         .to_owned(),
         disks,
-        process: engine.openings.process,
+        process: engine.openings.process(),
         access: access(engine).to_owned(),
         rules: cairn_api::features::RULES,
         zone: engine.config.domain.zone.clone(),

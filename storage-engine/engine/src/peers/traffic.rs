@@ -31,7 +31,7 @@ pub(crate) fn own(engine: &Engine) -> api::Traffic {
             .get()
             .cloned()
             .unwrap_or_else(|| api::Traffic {
-                process: engine.openings.process,
+                process: engine.openings.process(),
                 volumes: HashMap::new(),
             });
     for (group, own) in engine.metrics.traffic() {

@@ -137,7 +137,7 @@ pub(crate) async fn admit_snapshots<'a>(
     if operation == Operation::Round || !admitted.iter().any(|volume| is_copied(&catalogue, volume)) {
         return Ok((admitted, None));
     }
-    let turn: MutexGuard<'a, ()> = engine.planning.admission.lock().await;
+    let turn: MutexGuard<'a, ()> = engine.planning.lock_admission().await;
     let now: Arc<Catalogue> = engine.meta.view();
     for volume in &admitted {
         if lookup::volume(&now, &volume.name)?.policy.protection.rewrite != volume.policy.protection.rewrite {

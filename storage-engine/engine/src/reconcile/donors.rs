@@ -148,7 +148,7 @@ async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<R
     let request: Request<api::GetHealthRequest> = Request::new(api::GetHealthRequest::default());
     let asked = async {
         on_leader!(engine, request, get_health, |engine, _request| async move {
-            let obstacles: api::ReplicaIds = convert::obstacles(engine.planning.planner.lock().await.findings());
+            let obstacles: api::ReplicaIds = convert::obstacles(engine.planning.lock_planner().await.findings());
             Ok(api::Health {
                 obstacles: Some(obstacles),
                 ..api::Health::default()

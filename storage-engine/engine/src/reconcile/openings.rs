@@ -85,7 +85,7 @@ pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Res
 
 /// Whether the process that asked for a disk lives, and has it still.
 async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool {
-    if opening.process == engine.openings.process {
+    if opening.process == engine.openings.process() {
         return engine.disks.threads().iter().any(|(own, _)| *own == disk);
     }
     if opening.process == 0 {
@@ -103,7 +103,7 @@ async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool
 pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Result<(), String> {
     let own = |stage: OpenStage| Opening {
         incarnation,
-        process: engine.openings.process,
+        process: engine.openings.process(),
         address: engine.addresses.control.clone(),
         stage,
     };
@@ -153,7 +153,7 @@ pub async fn opened(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) {
     engine.openings.keep(disk, incarnation);
     let own = Opening {
         incarnation,
-        process: engine.openings.process,
+        process: engine.openings.process(),
         address: engine.addresses.control.clone(),
         stage: OpenStage::Written,
     };

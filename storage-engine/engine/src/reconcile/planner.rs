@@ -40,14 +40,14 @@ impl Task for PlanDriver {
         let planning = &engine.planning;
         if !engine.meta.is_leader() {
             *self = Self::default();
-            *planning.planner.lock().await = Planner::new(engine.config.planner);
+            *planning.lock_planner().await = Planner::new(engine.config.planner);
             return false;
         }
         if self.looked.is_some_and(|(at, _)| at.elapsed() < Self::BUSY_PAUSE) {
             return true;
         }
         let view = engine.meta.view();
-        let is_due = planning.planner.lock().await.is_plan_due(&view, planning.now());
+        let is_due = planning.lock_planner().await.is_plan_due(&view, planning.now());
         if self
             .looked
             .is_none_or(|(at, revision)| at.elapsed() >= QUIET_PAUSE || is_due && revision != view.applied)
@@ -56,7 +56,7 @@ impl Task for PlanDriver {
                 tracing::debug!(%status, "the planner's reconciliation failed");
             }
             self.looked = Some((Instant::now(), view.applied));
-            self.log(planning.planner.lock().await.findings());
+            self.log(planning.lock_planner().await.findings());
         }
         is_due
     }
@@ -84,14 +84,14 @@ async fn look(engine: &Arc<Engine>, replicas: &mut KnownReplicas) -> Result<(), 
     let told: Vec<Answer> = observe::reported(engine, &view).await;
     let mut seen: Observation = observe::disks(engine, &view, &told);
     propose(engine, completed_records(&engine.meta.view(), &told)).await;
-    let proposals: Vec<Proposal> = planning.planner.lock().await.watch(&view, &seen, planning.now());
+    let proposals: Vec<Proposal> = planning.lock_planner().await.watch(&view, &seen, planning.now());
     propose(engine, proposals).await;
     let view: Arc<Catalogue> = engine.meta.view();
-    if !planning.planner.lock().await.is_plan_due(&view, planning.now()) {
+    if !planning.lock_planner().await.is_plan_due(&view, planning.now()) {
         return Ok(());
     }
     let view: Arc<Catalogue> = replicas.add_to(engine, &mut seen).await;
-    let (mut planner, now) = (Arc::clone(&planning.planner).lock_owned().await, planning.now());
+    let (mut planner, now) = (planning.lock_planner().await, planning.now());
     let planned = tokio::task::spawn_blocking(move || planner.plan(&view, &seen, now)).await;
     propose(engine, planned.map_err(|error| Status::internal(error.to_string()))?).await;
     Ok(())

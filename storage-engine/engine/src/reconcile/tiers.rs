@@ -80,7 +80,7 @@ async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
     let seen: Survey = survey::survey_volumes(engine, &view, &tried, |_, holds| holds).await;
     for volume in tried {
         if (volume.policy.tier.is_falling_asleep || fence_of(volume, &seen).is_some())
-            && let Ok(_turn) = engine.planning.sleeping.try_lock()
+            && let Some(_turn) = engine.planning.try_lock_sleeping()
             && let Err(status) = end_attempts(engine, volume).await
         {
             tracing::debug!(volume = volume.name, %status, "a volume may still be fenced");
@@ -100,7 +100,7 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
     // Those that do not fit must not keep the others from being tried.
     volumes.sort_by_cached_key(|_| uuid::Uuid::new_v4());
     let seen: Observation = observe::everything(engine, view).await;
-    let _turn = engine.planning.admission.lock().await;
+    let _turn = engine.planning.lock_admission().await;
     for volume in volumes.into_iter().take(COOLING_MAX - moving) {
         let command: Command = TenancyCommand::SetCold(volume.group, true).into();
         match admission::can_arrive(

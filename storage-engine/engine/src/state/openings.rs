@@ -37,7 +37,7 @@ struct KeptOpenings {
 /// What is known here of who has which disk open.
 pub struct Openings {
     /// Names this process, in this life.
-    pub process: u64,
+    process: u64,
     path: PathBuf,
     known: Mutex<BTreeMap<DiskId, Opening>>,
     /// The last openings that wrote something.
@@ -127,6 +127,10 @@ impl Openings {
         {
             tracing::warn!(path = %self.path.display(), %error, "cannot keep how often disks were opened: this is tried again");
         }
+    }
+
+    pub(crate) const fn process(&self) -> u64 {
+        self.process
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_api::ids::NodeId;
 use cairn_catalogue::planner::{Planner, Settings};
 use cairn_catalogue::vote::{Silences, Verdict, Vote};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 /// If all engines were served at once after a power failure, all would time out.
 const TRANSFERS_MAX: usize = 4;
@@ -21,18 +21,18 @@ pub(crate) struct Planning {
     started: Instant,
     reports: Mutex<Reports>,
     /// For sending a large catalogue whole.
-    pub(crate) transfers: Arc<Semaphore>,
+    transfers: Arc<Semaphore>,
     vote: Mutex<Vote>,
     /// Never held while another engine is waited for.
-    pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
+    planner: Arc<tokio::sync::Mutex<Planner>>,
     /// Held from the check that work has room until it is committed.
-    pub(crate) admission: tokio::sync::Mutex<()>,
+    admission: tokio::sync::Mutex<()>,
     /// The same for the overcommit limit. Whoever needs both takes this one last.
-    pub(crate) provisioning: tokio::sync::Mutex<()>,
+    provisioning: tokio::sync::Mutex<()>,
     /// The vote on which nodes are cut off from the replication network only.
     isolation: Mutex<Vote>,
     /// Held during an attempt to put a volume to sleep.
-    pub(crate) sleeping: tokio::sync::Mutex<()>,
+    sleeping: tokio::sync::Mutex<()>,
 }
 
 impl Planning {
@@ -94,6 +94,31 @@ impl Planning {
     /// Those of them that are only cut off from the replication network.
     pub(crate) fn isolated(&self) -> BTreeSet<NodeId> {
         voted_out(self.isolations())
+    }
+
+    /// Reserves one of the slots for sending a large catalogue.
+    pub(crate) fn try_begin_transfer(&self) -> Result<OwnedSemaphorePermit, TryAcquireError> {
+        Arc::clone(&self.transfers).try_acquire_owned()
+    }
+
+    pub(crate) async fn lock_planner(&self) -> OwnedMutexGuard<Planner> {
+        Arc::clone(&self.planner).lock_owned().await
+    }
+
+    pub(crate) async fn lock_admission(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.admission.lock().await
+    }
+
+    pub(crate) async fn lock_provisioning(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.provisioning.lock().await
+    }
+
+    pub(crate) async fn lock_sleeping(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.sleeping.lock().await
+    }
+
+    pub(crate) fn try_lock_sleeping(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.sleeping.try_lock().ok()
     }
 }
 

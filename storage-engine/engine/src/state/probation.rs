@@ -21,7 +21,7 @@ pub struct Probation {
     data_dir: PathBuf,
     is_on: AtomicBool,
     /// Notified when the identity was given up.
-    pub disowned: Notify,
+    disowned: Notify,
 }
 
 impl Probation {
@@ -61,6 +61,11 @@ impl Probation {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             result => result,
         }
+    }
+
+    /// Waits until the identity is discarded.
+    pub(crate) async fn disowned(&self) {
+        self.disowned.notified().await;
     }
 }
 
