@@ -47,9 +47,9 @@ pub fn parts(state: &[u8], as_of: LogIndex, attempt: u64, part_bytes: usize) -> 
     (0..).zip(state.chunks(part_bytes)).map(encode).collect()
 }
 
-/// Where a log may be cut.
+/// Where a log may be compacted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Cut {
+pub struct CompactionPoint {
     /// The last entry that the state contains.
     pub behind: LogIndex,
     /// The state's last part.
@@ -90,7 +90,7 @@ pub struct Reader {
     gap: Option<Gap>,
     /// The last part of a state that has come without one missing; in a gap with the bytes of all of them.
     collected: Option<StatePart>,
-    cut: Option<Cut>,
+    point: Option<CompactionPoint>,
 }
 
 impl Reader {
@@ -102,9 +102,9 @@ impl Reader {
         }
     }
 
-    /// The furthest cut that what was read allows.
-    pub const fn cut(&self) -> Option<Cut> {
-        self.cut
+    /// The furthest compaction point among the entries read so far.
+    pub const fn compaction_point(&self) -> Option<CompactionPoint> {
+        self.point
     }
 
     /// A replica has no entries up to here any more.
@@ -131,7 +131,7 @@ impl Reader {
         };
         if let Some(whole) = self.collect(part) {
             let behind: LogIndex = LogIndex(whole.as_of);
-            self.cut = self.cut.max(Some(Cut {
+            self.point = self.point.max(Some(CompactionPoint {
                 behind,
                 complete: index,
             }));
@@ -182,8 +182,8 @@ mod tests {
     }
 
     /// A log in which commands and the parts of two writers are mixed, and some parts are lost; its state; and all cuts that it allows.
-    fn log_of(turns: &[u8]) -> (Vec<Vec<u8>>, Vec<u8>, Vec<Cut>) {
-        let (mut log, mut all, mut cuts): (Vec<Vec<u8>>, Vec<u8>, Vec<Cut>) = Default::default();
+    fn log_of(turns: &[u8]) -> (Vec<Vec<u8>>, Vec<u8>, Vec<CompactionPoint>) {
+        let (mut log, mut all, mut cuts): (Vec<Vec<u8>>, Vec<u8>, Vec<CompactionPoint>) = Default::default();
         let (mut reader, mut writers): (Reader, [Vec<Vec<u8>>; 2]) = Default::default();
         for (place, turn) in (0_u8..).zip(turns) {
             let left: &mut Vec<Vec<u8>> = &mut writers[usize::from(turn % 4 == 0)];
@@ -196,7 +196,7 @@ mod tests {
             if let Some(last) = log.last() {
                 feed(&mut reader, &mut all, log.len() as u64, last);
             }
-            cuts.extend(reader.cut());
+            cuts.extend(reader.compaction_point());
         }
         cuts.dedup();
         (log, all, cuts)

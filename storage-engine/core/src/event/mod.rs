@@ -8,13 +8,13 @@ mod attachment;
 mod changes;
 mod decryption;
 mod history;
-mod hold;
 mod lost;
 mod rebuild;
 mod report;
 mod restore;
 mod row;
 mod space;
+mod write_barrier;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ pub use self::attachment::{AttachmentChange, Writer};
 pub use self::changes::{ChangesPart, ChangesRequest};
 pub use self::decryption::Decryption;
 pub use self::history::{HistoryStatus, HistoryStep};
-pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
 pub use self::lost::{LostBlocks, LostRange, RepairStep};
 pub use self::rebuild::{Backlog, RebuildLimit};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
 pub use self::row::{Row, Rows};
 pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
+pub use self::write_barrier::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep};
 pub use cairn_format::base::Base;
 pub use cairn_format::member::{Member, MemberChange, Salvage};
 
@@ -196,7 +196,7 @@ pub enum Command {
     /// What changed from one snapshot to a later one, on any replica that has both: the first part from a block on.
     Changes(ChangesRequest),
     /// Hold a volume's writes back, or make a snapshot while they are, on its leader: for a snapshot of several volumes.
-    Hold(HoldRequest),
+    WriteBarrier(BarrierRequest),
     /// On the leader of a volume that is being restored.
     Restore(GroupId, RestoreStep),
     /// On any replica of a volume: the repair of its lost blocks.

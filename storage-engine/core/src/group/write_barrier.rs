@@ -23,7 +23,7 @@
 //!    before B began, and thus before T. By step 2, the snapshot of its volume contains A.
 //!
 //! # Failures
-//! A hold is not logged. It ends with the leader's term, with its process, or after [`HOLD_TIME_MAX`] on the leader's own clock. That
+//! A hold is not logged. It ends with the leader's term, with its process, or after [`BARRIER_TIME_MAX`] on the leader's own clock. That
 //! bounds the delay of a write even if the coordinator fails, and the coordinator's clock does not matter. A snapshot request under an
 //! ended hold is refused. The coordinator then deletes all snapshots of that attempt, and retries with new ids. A late snapshot of an
 //! abandoned attempt is deleted by its id, or finds its id spent ([`super::snapshot`]).
@@ -35,7 +35,7 @@ use cairn_format::entry::EntryHeader;
 
 use super::Group;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply, HOLD_TIME_MAX, HoldRequest, HoldStep};
+use crate::event::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep, CommandError, CommandId, CommandReply};
 use crate::time::Timestamp;
 
 /// Writes are held back.
@@ -61,9 +61,9 @@ impl Group {
     }
 
     /// Serves a coordinator's request.
-    pub(crate) fn hold(&mut self, context: &mut DiskContext, id: CommandId, request: HoldRequest) {
-        let HoldRequest { token, step, .. } = request;
-        if step == HoldStep::End {
+    pub(crate) fn step_barrier(&mut self, context: &mut DiskContext, id: CommandId, request: BarrierRequest) {
+        let BarrierRequest { token, step, .. } = request;
+        if step == BarrierStep::End {
             if self.is_held_by(context, token) {
                 self.write_barrier = None;
             }
@@ -74,7 +74,7 @@ impl Group {
             return;
         }
         let reply = match step {
-            HoldStep::Take(snapshot) if self.is_held_by(context, token) => {
+            BarrierStep::Take(snapshot) if self.is_held_by(context, token) => {
                 self.write_barrier = None;
                 match self.refuse_snapshot(snapshot) {
                     Some(problem) => Err(problem),
@@ -87,7 +87,7 @@ impl Group {
                     }
                 }
             }
-            HoldStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
+            BarrierStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
             _ if self.is_external() => Err("the meta group holds no writes back".to_owned()),
             _ if self.is_held(context) && !self.is_held_by(context, token) => {
                 Err("the writes are held for another snapshot: ask again".to_owned())
@@ -96,7 +96,7 @@ impl Group {
                 self.write_barrier = Some(WriteBarrier {
                     token,
                     term: self.term(),
-                    until: context.now.after(HOLD_TIME_MAX),
+                    until: context.now.after(BARRIER_TIME_MAX),
                 });
                 Ok(CommandReply::Done)
             }

@@ -90,7 +90,9 @@ impl Running {
             Command::DeleteSnapshot { group, snapshot } => {
                 self.for_group(id, group, |group, context| group.delete_snapshot(context, id, snapshot));
             }
-            Command::Hold(ask) => self.for_group(id, ask.group, |group, context| group.hold(context, id, ask)),
+            Command::WriteBarrier(ask) => {
+                self.for_group(id, ask.group, |group, context| group.step_barrier(context, id, ask));
+            }
             Command::Restore(group, step) => {
                 self.for_group(id, group, |group, context| group.restore(context, id, step));
             }

@@ -76,7 +76,7 @@ fn belongings(engine: &Engine) -> Own {
 }
 
 async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
-    let devices = engine.scout.look(engine.disks.backend(), &belongings(engine)).await;
+    let devices = engine.prober.look(engine.disks.backend(), &belongings(engine)).await;
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 

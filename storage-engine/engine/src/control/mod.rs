@@ -63,7 +63,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::access;
 use crate::peers::changed;
 use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report, route, survey, traffic};
-use crate::reconcile::{hold, init, join, openings, repairs};
+use crate::reconcile::{init, join, openings, repairs, write_barrier};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 pub use tunnel::Forwarded;
@@ -282,7 +282,9 @@ impl Control for ControlService {
     }
 
     async fn hold_volume(&self, request: Request<api::HoldVolumeRequest>) -> Reply<api::HoldVolumeReply> {
-        hold::serve(&self.engine, request.into_inner()).await.map(Response::new)
+        write_barrier::serve(&self.engine, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn list_snapshots(&self, request: Request<api::ListSnapshotsRequest>) -> Reply<api::ListSnapshotsReply> {

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use crate::disks::DiskLabel;
 
 pub(crate) use eligibility::{Own, whose};
-pub use probe::Scout;
+pub use probe::Prober;
 
 /// A whole disk or a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -22,7 +22,7 @@ const LOOPS: &str = "all loops";
 
 /// Knows where to look, and which devices have not answered yet.
 #[derive(Debug, Default)]
-pub struct Scout {
+pub struct Prober {
     places: Places,
     /// Each costs a thread until it answers, so that none is asked a second time meanwhile.
     silent: Arc<Mutex<BTreeSet<String>>>,
@@ -34,7 +34,7 @@ fn lock(silent: &Mutex<BTreeSet<String>>) -> MutexGuard<'_, BTreeSet<String>> {
     silent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Scout {
+impl Prober {
     /// Looks in `places`.
     pub fn new(places: Places) -> Self {
         Self {

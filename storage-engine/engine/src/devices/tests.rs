@@ -11,7 +11,7 @@ use cairn_api::ids::{ClusterId, NodeId};
 use cairn_client::sysfs::Places;
 
 use super::eligibility::Own;
-use super::{Device, Scout};
+use super::{Device, Prober};
 use crate::disks::DiskBackend;
 use crate::disks::real::Reactors;
 use crate::identity::Identity;
@@ -61,12 +61,12 @@ impl Machine {
     }
 
     async fn look(&self, own: &Own) -> Vec<Device> {
-        let scout = Scout::new(Places {
+        let prober = Prober::new(Places {
             sys: self.at("sys"),
             dev: self.at("dev"),
             proc: self.at("proc"),
         });
-        scout
+        prober
             .look(Arc::new(Reactors::new(false, Duration::ZERO)), own)
             .await
             .unwrap()

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
-use cairn_catalogue::compaction::Cut;
+use cairn_catalogue::compaction::CompactionPoint;
 use cairn_catalogue::journal::{Journal, RecordId};
 use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, generation};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
@@ -144,8 +144,8 @@ pub struct Meta {
     applied: Arc<AtomicU64>,
     /// Whether some of the catalogue is in memory only.
     is_behind: Arc<AtomicBool>,
-    /// Where the log may be cut.
-    pub(super) cut: watch::Receiver<Option<Cut>>,
+    /// Where the log may be compacted.
+    pub(super) compaction_point: watch::Receiver<Option<CompactionPoint>>,
     /// Entries in the log here, when it was last looked at.
     pub(super) log_entries: AtomicU64,
 }
@@ -196,9 +196,9 @@ impl Meta {
         let applied = Arc::new(AtomicU64::new(store.catalogue().applied.get()));
         let is_behind = store.is_behind();
         let journal: Arc<Mutex<Journal>> = Arc::clone(&store.journal);
-        let (publish_cut, cut) = watch::channel(None);
+        let (publish_compaction_point, compaction_point) = watch::channel(None);
         let applier = Applier {
-            publish_cut,
+            publish_compaction_point,
             store,
             copied,
             receiver,
@@ -230,7 +230,7 @@ impl Meta {
             watched: Mutex::default(),
             applied,
             is_behind,
-            cut,
+            compaction_point,
             log_entries: AtomicU64::new(0),
         })
     }
@@ -570,7 +570,7 @@ struct Applier {
     length: Arc<AtomicU64>,
     waiters: Waiters,
     publish: watch::Sender<Arc<Catalogue>>,
-    publish_cut: watch::Sender<Option<Cut>>,
+    publish_compaction_point: watch::Sender<Option<CompactionPoint>>,
     applied: Arc<AtomicU64>,
 }
 
@@ -646,7 +646,8 @@ impl Applier {
                 }
             }
         }
-        self.publish_cut.send_replace(self.store.cut());
+        self.publish_compaction_point
+            .send_replace(self.store.compaction_point());
         self.applied
             .store(self.store.catalogue().applied.get(), Ordering::Release);
         let own = self.store.catalogue();

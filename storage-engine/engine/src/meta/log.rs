@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use cairn_api::ids::{GroupId, LogIndex};
-use cairn_catalogue::compaction::{self, Cut};
+use cairn_catalogue::compaction::{self, CompactionPoint};
 use cairn_catalogue::generation;
 use cairn_core::event::{Command, CommandReply};
 
@@ -14,21 +14,21 @@ use crate::disks::ask;
 const META: GroupId = GroupId::META;
 
 impl Meta {
-    /// Entries in the log here after the last [`Self::cut_log`].
+    /// Entries in the log here after the last [`Self::compact_log`].
     pub fn log_entries(&self) -> u64 {
         self.log_entries.load(Ordering::Relaxed)
     }
 
-    /// Cuts the log of the replicas here behind the last state that was applied. Gives how many entries are left.
-    pub async fn cut_log(&self) -> Result<u64, MetaError> {
+    /// Compacts the log of the replicas here behind the last state that was applied. Gives how many entries are left.
+    pub async fn compact_log(&self) -> Result<u64, MetaError> {
         let present: u64 = generation::of(self.view().applied.get());
-        let cut: Option<Cut> = self
-            .cut
+        let point: Option<CompactionPoint> = self
+            .compaction_point
             .borrow()
-            .filter(|cut| generation::of(cut.complete.get()) == present);
+            .filter(|point| generation::of(point.complete.get()) == present);
         for thread in self.threads() {
             // A second replica here may be behind. It is asked again the next time, and keeps nobody else from cutting.
-            if let Some(Cut { behind, complete }) = cut
+            if let Some(CompactionPoint { behind, complete }) = point
                 && let Err(error) = ask(
                     &thread,
                     Command::CutLog {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_catalogue::codec::{self, CodecError};
-use cairn_catalogue::compaction::{Cut, Reader, Step};
+use cairn_catalogue::compaction::{CompactionPoint, Reader, Step};
 use cairn_catalogue::journal::Journal;
 use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 
@@ -165,9 +165,9 @@ impl Store {
         self.reader.skip(upto);
     }
 
-    /// Where the log may be cut, by what was applied since the start.
-    pub fn cut(&self) -> Option<Cut> {
-        self.reader.cut()
+    /// Where the log may be compacted, by what was applied since the start.
+    pub fn compaction_point(&self) -> Option<CompactionPoint> {
+        self.reader.compaction_point()
     }
 
     /// Applies the entry at `index`, and gives the verdict if it is a command. Below the applied index nothing happens: it was applied before.

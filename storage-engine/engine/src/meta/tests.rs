@@ -40,7 +40,7 @@ proptest! {
         log.extend(compaction::parts(&state, as_of, 1, 100).into_iter().map(Bytes::from));
         feed(&mut leader, &log, 0);
         feed(&mut store, &log[..had.min(contained - 1)], 0);
-        store.skip(leader.cut().unwrap().behind);
+        store.skip(leader.compaction_point().unwrap().behind);
         feed(&mut store, &log, contained);
         prop_assert_eq!(store.catalogue(), leader.catalogue());
         store.flush();

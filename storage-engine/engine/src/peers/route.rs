@@ -81,8 +81,8 @@ pub fn forward<T>(message: T) -> Request<T> {
     hops::request(message, HOPS_MAX)
 }
 
-/// A message for another engine, which may pass it on to the leader.
-pub fn pass_on_once<T>(message: T) -> Request<T> {
+/// A message for another engine, which may forward it to the leader.
+pub fn forward_once<T>(message: T) -> Request<T> {
     hops::request(message, HOPS_MAX - 1)
 }
 

@@ -53,7 +53,7 @@ impl Task for LogCutter {
 impl LogCutter {
     /// Does what is due; false if that waits for other members.
     async fn shorten(&mut self, engine: &Arc<Engine>) -> Result<bool, MetaError> {
-        let entries: u64 = engine.meta.cut_log().await?;
+        let entries: u64 = engine.meta.compact_log().await?;
         if !engine.meta.is_leader() {
             self.entries_max = 0;
             return Ok(true);
@@ -71,7 +71,7 @@ impl LogCutter {
             // Attempts that fail half way, on a full disk, must not fill the log by themselves.
             self.entries_max = entries + entries_max;
             engine.meta.write_state(&state, view.applied).await?;
-            engine.meta.cut_log().await?;
+            engine.meta.compact_log().await?;
         }
         self.entries_max = entries_max;
         Ok(true)

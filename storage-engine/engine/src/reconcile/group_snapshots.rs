@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::hold;
+use super::write_barrier;
 use crate::clock::now_unix_s;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
@@ -177,9 +177,9 @@ async fn take(
     let mut asked = JoinSet::new();
     for ((group, address), record) in leaders.into_iter().zip(records) {
         let (engine, snapshot) = (Arc::clone(engine), record.id);
-        let request = hold::request(group, token, api::HoldStep::Take, snapshot.get());
+        let request = write_barrier::request(group, token, api::HoldStep::Take, snapshot.get());
         asked.spawn_boxed(async move {
-            let reply = hold::ask_engine(&engine, address.as_deref(), request).await;
+            let reply = write_barrier::ask_engine(&engine, address.as_deref(), request).await;
             let reply = reply.map_err(|status| (address, group, status.message().to_owned()))?;
             Ok(Made {
                 group,
@@ -215,7 +215,12 @@ async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> 
     let mut asked = JoinSet::new();
     for volume in wanted {
         let (engine, catalogue, volume) = (Arc::clone(engine), Arc::clone(&catalogue), volume.clone());
-        asked.spawn_boxed(async move { (volume.group, hold::begin(&engine, &catalogue, &volume, token).await) });
+        asked.spawn_boxed(async move {
+            (
+                volume.group,
+                write_barrier::begin(&engine, &catalogue, &volume, token).await,
+            )
+        });
     }
     let (mut held, mut problem) = (BTreeMap::new(), None);
     while let Some(answer) = asked.join_next().await {
@@ -244,8 +249,8 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
     for (group, address) in held {
         let engine = Arc::clone(engine);
         spawn_boxed(async move {
-            let request = hold::request(group, token, api::HoldStep::End, 0);
-            if let Err(status) = hold::ask_engine(&engine, address.as_deref(), request).await {
+            let request = write_barrier::request(group, token, api::HoldStep::End, 0);
+            if let Err(status) = write_barrier::ask_engine(&engine, address.as_deref(), request).await {
                 tracing::debug!(%group, reason = status.message(), "cannot resume writes; their pause will time out");
             }
         });

@@ -191,7 +191,7 @@ async fn former_node(engine: &Engine, cluster: ClusterId, directories: &[String]
         identity: engine.identity.get(),
         disks: Vec::new(),
     };
-    let mut devices: Vec<Device> = engine.scout.look(engine.disks.backend(), &own).await.ok()?;
+    let mut devices: Vec<Device> = engine.prober.look(engine.disks.backend(), &own).await.ok()?;
     let in_directory = |directory: &String| Device {
         label: engine.disks.backend().peek(&disk_in(directory.as_ref())).ok().flatten(),
         ..Device::default()

@@ -405,7 +405,7 @@ async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeReq
         let Ok(mut client) = engine.channels.client(&address) else {
             continue;
         };
-        let call = client.register_node(route::pass_on_once(message.clone()));
+        let call = client.register_node(route::forward_once(message.clone()));
         match tokio::time::timeout(FETCH_TIMEOUT, call).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => last = status,

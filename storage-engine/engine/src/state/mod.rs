@@ -4,6 +4,7 @@ pub(crate) mod attempts;
 pub mod channels;
 pub(crate) mod clients;
 pub(crate) mod donors;
+pub(crate) mod feature_gates;
 pub(crate) mod freezes;
 mod gateways;
 mod hints;
@@ -15,7 +16,6 @@ mod planning;
 mod probation;
 pub(crate) mod reports;
 mod rivals;
-pub(crate) mod rules;
 mod signals;
 pub(crate) mod targets;
 
@@ -29,7 +29,7 @@ use cairn_tls::{Connector, Credentials, Issuer};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, Listener};
-use crate::devices::Scout;
+use crate::devices::Prober;
 use crate::disks::{DiskSet, DiskState};
 use crate::identity::Identity;
 use crate::keys::Keyring;
@@ -39,10 +39,10 @@ use crate::ram::Allowance;
 use attempts::SnapshotAttempts;
 use channels::Channels;
 use clients::KnownClients;
+use feature_gates::KnownRules;
 pub use observer::{DiskEvent, DiskReporter};
 use openings::Openings;
 use planning::Planning;
-use rules::KnownRules;
 
 /// What others dial, as advertised.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -102,8 +102,8 @@ pub struct Engine {
     pub openings: Openings,
     /// The keys of encrypted volumes.
     pub keys: Keyring,
-    /// Looks at the machine's devices.
-    pub scout: Scout,
+    /// Probes the machine's devices.
+    pub prober: Prober,
     /// Snapshots of several volumes that are made from here.
     pub(crate) snapshot_attempts: SnapshotAttempts,
     pub(crate) freezes: freezes::Freezes,
@@ -144,7 +144,7 @@ impl Engine {
             snapshot_attempts: SnapshotAttempts::default(),
             freezes: freezes::Freezes::default(),
             donors: tokio::sync::Mutex::default(),
-            scout: Scout::new(disks.backend().places()),
+            prober: Prober::new(disks.backend().places()),
             rules: KnownRules::default(),
             planning: Planning::new(config.planner),
             clients: KnownClients::default(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::compaction::{self, Cut, Reader};
+use cairn_catalogue::compaction::{self, CompactionPoint, Reader};
 use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
 use cairn_catalogue::planner::{Planner, Proposal, Settings};
@@ -158,7 +158,7 @@ impl World {
         let first: LogIndex = generation::first_revision(*generation);
         let revision = |index: LogIndex| LogIndex(first.get() + index.get());
         let known: usize = self.history.len();
-        let cut_before: Option<Cut> = reader.cut();
+        let cut_before: Option<CompactionPoint> = reader.compaction_point();
         reader.skip(revision(skipped.get(&0).copied().unwrap_or_default()));
         for (taken, (_, index, data)) in (1..).zip(applied) {
             let index: LogIndex = revision(index);
@@ -192,9 +192,11 @@ impl World {
                 "[equal] the catalogue of node {node} differs at {index}"
             );
         }
-        let (cut, applied): (Option<Cut>, LogIndex) =
-            (reader.cut().filter(|cut| Some(*cut) != cut_before), own.applied);
-        if let Some(Cut { behind, complete }) = cut {
+        let (cut, applied): (Option<CompactionPoint>, LogIndex) = (
+            reader.compaction_point().filter(|cut| Some(*cut) != cut_before),
+            own.applied,
+        );
+        if let Some(CompactionPoint { behind, complete }) = cut {
             let (behind, complete) = (generation::index_of(behind), generation::index_of(complete));
             self.cluster.start_command(
                 node,

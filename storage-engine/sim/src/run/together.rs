@@ -7,7 +7,7 @@
 //! If any step fails, the whole attempt is aborted, and its snapshots are deleted whether or not they were created.
 
 use cairn_api::ids::SnapshotId;
-use cairn_core::event::{Command, HOLD_TIME_MAX, HoldRequest, HoldStep};
+use cairn_core::event::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep, Command};
 use cairn_history::register::Cut;
 use cairn_history::rng::Rng;
 
@@ -106,25 +106,25 @@ impl ScenarioRun<'_> {
                 asked: None,
                 cut: None,
             };
-            self.ask_member(attempt.token, &mut member, HoldStep::Begin);
+            self.ask_member(attempt.token, &mut member, BarrierStep::Begin);
             attempt.members.push(member);
         }
         Some(attempt)
     }
 
-    fn ask_member(&mut self, token: u64, member: &mut Member, step: HoldStep) {
-        let request = HoldRequest {
+    fn ask_member(&mut self, token: u64, member: &mut Member, step: BarrierStep) {
+        let request = BarrierRequest {
             group: group_of(member.volume),
             token,
             step,
         };
-        member.asked = Some(self.ask_node(member.leader, Command::Hold(request)));
+        member.asked = Some(self.ask_node(member.leader, Command::WriteBarrier(request)));
     }
 
     /// Takes the answer to what a member was asked for; false if it is a refusal, or none comes.
     fn is_well(&mut self, member: &mut Member) -> bool {
         let was_asked = member.asked.is_some();
-        match self.take_answer(&mut member.asked, HOLD_TIME_MAX) {
+        match self.take_answer(&mut member.asked, BARRIER_TIME_MAX) {
             Some(answer) => answer.is_ok(),
             None => was_asked == member.asked.is_some(),
         }
@@ -141,7 +141,7 @@ impl ScenarioRun<'_> {
         }
         if !are_well {
             for member in &mut attempt.members {
-                self.ask_member(attempt.token, member, HoldStep::End);
+                self.ask_member(attempt.token, member, BarrierStep::End);
             }
             return self.give_up(attempt);
         }
@@ -156,7 +156,7 @@ impl ScenarioRun<'_> {
             }
             Some((count, next_at)) if count < attempt.members.len() && next_at <= now => {
                 let member = &mut attempt.members[count];
-                self.ask_member(attempt.token, member, HoldStep::Take(member.snapshot));
+                self.ask_member(attempt.token, member, BarrierStep::Take(member.snapshot));
                 attempt.taking = Some((count + 1, now + self.until_next()));
             }
             Some((count, _)) if count == attempt.members.len() && is_done => {

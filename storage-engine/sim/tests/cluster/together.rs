@@ -10,7 +10,7 @@ use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{
-    Command, CommandError, CommandId, CommandReply, DeviceId, GroupSpec, HOLD_TIME_MAX, HoldRequest, HoldStep,
+    BARRIER_TIME_MAX, BarrierRequest, BarrierStep, Command, CommandError, CommandId, CommandReply, DeviceId, GroupSpec,
 };
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
@@ -178,7 +178,7 @@ impl World {
         };
         if self.holds {
             for volume in 0..VOLUMES {
-                self.ask(&mut attempt, volume, HoldStep::Begin);
+                self.ask(&mut attempt, volume, BarrierStep::Begin);
             }
         } else {
             attempt.answered = VOLUMES;
@@ -186,12 +186,12 @@ impl World {
         Some(attempt)
     }
 
-    fn ask(&mut self, attempt: &mut Attempt, volume: usize, step: HoldStep) {
+    fn ask(&mut self, attempt: &mut Attempt, volume: usize, step: BarrierStep) {
         let node = attempt.leaders[volume];
         let group = self.specs[volume].group;
         let command = match step {
-            HoldStep::Take(snapshot) if !self.holds => Command::CreateSnapshot { group, snapshot },
-            step => Command::Hold(HoldRequest {
+            BarrierStep::Take(snapshot) if !self.holds => Command::CreateSnapshot { group, snapshot },
+            step => Command::WriteBarrier(BarrierRequest {
                 group,
                 token: attempt.token,
                 step,
@@ -233,7 +233,7 @@ impl World {
         }
         if !self.answers(&mut attempt) {
             for volume in 0..VOLUMES {
-                self.ask(&mut attempt, volume, HoldStep::End);
+                self.ask(&mut attempt, volume, BarrierStep::End);
             }
             return None;
         }
@@ -242,7 +242,7 @@ impl World {
             Phase::Holding if attempt.answered == VOLUMES => {
                 // Sometimes it is too slow for the holds.
                 let delay = match self.rng.below(40) {
-                    0 => self.rng.below(2 * HOLD_TIME_MAX.as_nanos() as u64),
+                    0 => self.rng.below(2 * BARRIER_TIME_MAX.as_nanos() as u64),
                     _ => self.rng.below(5 * MILLISECOND),
                 };
                 attempt.answered = 0;
@@ -256,7 +256,7 @@ impl World {
                 let volume = attempt.answered + attempt.asked.len();
                 if volume < VOLUMES {
                     let id = SnapshotId(attempt.first + volume as u64);
-                    self.ask(&mut attempt, volume, HoldStep::Take(id));
+                    self.ask(&mut attempt, volume, BarrierStep::Take(id));
                     let next_at = now + self.rng.below(8 * MILLISECOND);
                     attempt.phase = Phase::Taking { next_at };
                 }
@@ -426,13 +426,13 @@ impl One {
         }
     }
 
-    fn hold(&mut self, token: u64, step: HoldStep) -> Result<CommandReply, CommandError> {
+    fn hold(&mut self, token: u64, step: BarrierStep) -> Result<CommandReply, CommandError> {
         let group = GroupId(2);
-        let request = HoldRequest { group, token, step };
-        self.cluster.command(self.node, Command::Hold(request))
+        let request = BarrierRequest { group, token, step };
+        self.cluster.command(self.node, Command::WriteBarrier(request))
     }
 
-    fn refused(&mut self, token: u64, step: HoldStep, words: &str) {
+    fn refused(&mut self, token: u64, step: BarrierStep, words: &str) {
         match self.hold(token, step) {
             Err(CommandError::Refused(why)) => assert!(why.contains(words), "{why}"),
             other => panic!("{other:?}"),
@@ -443,15 +443,15 @@ impl One {
 #[test]
 fn a_held_write_waits_and_a_read_does_not() {
     let mut one = One::new(1);
-    assert_eq!(one.hold(1, HoldStep::Begin), Ok(CommandReply::Done));
-    one.refused(2, HoldStep::Begin, "held for another snapshot");
-    one.refused(2, HoldStep::Take(SnapshotId(1)), "not held any more");
+    assert_eq!(one.hold(1, BarrierStep::Begin), Ok(CommandReply::Done));
+    one.refused(2, BarrierStep::Begin, "held for another snapshot");
+    one.refused(2, BarrierStep::Take(SnapshotId(1)), "not held any more");
     let waiting = one.write();
     assert!(!one.is_answered(waiting), "a held write was answered");
     let read = BlockOp::Read { offset: 0, length: 512 };
     let bytes = read_bytes(one.cluster.call(one.node, one.device, read));
     assert!(bytes.iter().all(|byte| *byte == 7));
-    let taken = one.hold(1, HoldStep::Take(SnapshotId(1)));
+    let taken = one.hold(1, BarrierStep::Take(SnapshotId(1)));
     assert!(matches!(taken, Ok(CommandReply::Committed(_))), "{taken:?}");
     assert!(one.is_answered(waiting), "it goes on behind the snapshot");
 }
@@ -459,20 +459,20 @@ fn a_held_write_waits_and_a_read_does_not() {
 #[test]
 fn a_hold_ends_with_its_snapshot_its_attempt_and_its_time() {
     let mut one = One::new(2);
-    assert_eq!(one.hold(1, HoldStep::Begin), Ok(CommandReply::Done));
-    one.hold(1, HoldStep::Take(SnapshotId(1))).unwrap();
-    one.refused(1, HoldStep::Take(SnapshotId(2)), "not held any more");
+    assert_eq!(one.hold(1, BarrierStep::Begin), Ok(CommandReply::Done));
+    one.hold(1, BarrierStep::Take(SnapshotId(1))).unwrap();
+    one.refused(1, BarrierStep::Take(SnapshotId(2)), "not held any more");
     // By who began it, and by nobody else.
-    assert_eq!(one.hold(3, HoldStep::Begin), Ok(CommandReply::Done));
-    assert_eq!(one.hold(1, HoldStep::End), Ok(CommandReply::Done));
+    assert_eq!(one.hold(3, BarrierStep::Begin), Ok(CommandReply::Done));
+    assert_eq!(one.hold(1, BarrierStep::End), Ok(CommandReply::Done));
     let waiting = one.write();
     assert!(!one.is_answered(waiting));
-    assert_eq!(one.hold(3, HoldStep::End), Ok(CommandReply::Done));
+    assert_eq!(one.hold(3, BarrierStep::End), Ok(CommandReply::Done));
     assert!(one.is_answered(waiting));
     // By the leader's clock, which is not quite ours.
-    assert_eq!(one.hold(4, HoldStep::Begin), Ok(CommandReply::Done));
-    one.cluster.run(HOLD_TIME_MAX + Duration::from_millis(20));
-    one.refused(4, HoldStep::Take(SnapshotId(2)), "not held any more");
+    assert_eq!(one.hold(4, BarrierStep::Begin), Ok(CommandReply::Done));
+    one.cluster.run(BARRIER_TIME_MAX + Duration::from_millis(20));
+    one.refused(4, BarrierStep::Take(SnapshotId(2)), "not held any more");
 }
 
 #[test]
@@ -483,7 +483,7 @@ fn a_hold_ends_with_its_term() {
     one.cluster.close(leader, one.device);
     // Nobody votes in the first second of a life.
     one.cluster.run(Duration::from_secs(1));
-    assert_eq!(one.hold(1, HoldStep::Begin), Ok(CommandReply::Done));
+    assert_eq!(one.hold(1, BarrierStep::Begin), Ok(CommandReply::Done));
     let began = one.cluster.now;
     for to in [(leader + 1) % 3, leader] {
         while one.cluster.leader(spec.group) != Some(to) {
@@ -493,5 +493,5 @@ fn a_hold_ends_with_its_term() {
         }
     }
     // Somebody else has led in between, and held nothing.
-    one.refused(1, HoldStep::Take(SnapshotId(1)), "not held any more");
+    one.refused(1, BarrierStep::Take(SnapshotId(1)), "not held any more");
 }

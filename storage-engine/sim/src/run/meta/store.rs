@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::LogIndex;
-use cairn_catalogue::compaction::{Cut, Reader, Step};
+use cairn_catalogue::compaction::{CompactionPoint, Reader, Step};
 
 use crate::node::Node;
 
@@ -24,7 +24,7 @@ pub(super) struct Store {
     /// How many of the node's commands it has taken in this life.
     taken: usize,
     /// The last cut that the node was told of in this life.
-    told: Option<Cut>,
+    told: Option<CompactionPoint>,
 }
 
 impl Store {
@@ -49,8 +49,8 @@ impl Store {
     }
 
     /// A cut that the node has not been told of.
-    pub(super) fn take_cut(&mut self) -> Option<Cut> {
-        let cut: Option<Cut> = self.reader.cut();
+    pub(super) fn take_cut(&mut self) -> Option<CompactionPoint> {
+        let cut: Option<CompactionPoint> = self.reader.compaction_point();
         cut.filter(|_| std::mem::replace(&mut self.told, cut) != cut)
     }
 
@@ -66,7 +66,9 @@ impl Store {
             }
             self.taken += 1;
             let step: Step = self.reader.take(*index, data);
-            states.complete.extend(self.reader.cut().map(|cut| cut.behind));
+            states
+                .complete
+                .extend(self.reader.compaction_point().map(|cut| cut.behind));
             match step {
                 Step::Wait => continue,
                 Step::Pass => {}

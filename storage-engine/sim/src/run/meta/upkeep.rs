@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_catalogue::compaction::{Cut, parts};
+use cairn_catalogue::compaction::{CompactionPoint, parts};
 use cairn_core::event::{Command, GroupSpec, Member, MemberChange};
 use cairn_history::rng::Rng;
 
@@ -61,7 +61,7 @@ impl ScenarioRun<'_> {
         };
         self.check_commands();
         for (node, store) in &mut self.meta.stores {
-            if let Some(Cut { behind, complete }) = store.take_cut() {
+            if let Some(CompactionPoint { behind, complete }) = store.take_cut() {
                 self.cluster.start_command(
                     *node,
                     Command::CutLog {

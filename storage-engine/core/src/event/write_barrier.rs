@@ -4,27 +4,27 @@ use std::time::Duration;
 
 use cairn_api::ids::{GroupId, SnapshotId};
 
-/// How long a hold lasts at most. A coordinator needs a few round trips; what clients notice is a pause.
-pub const HOLD_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a write barrier lasts at most. A coordinator needs a few round trips; what clients notice is a pause.
+pub const BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A request of a coordinator, to the leader of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HoldRequest {
+pub struct BarrierRequest {
     /// The volume.
     pub group: GroupId,
     /// What the coordinator's attempt is called: no other is ever called the same.
     pub token: u64,
     /// What to do.
-    pub step: HoldStep,
+    pub step: BarrierStep,
 }
 
 /// What a coordinator asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HoldStep {
-    /// Begin to hold; refused while another attempt does.
+pub enum BarrierStep {
+    /// Quiesce writes; refused while another attempt does.
     Begin,
-    /// Make this snapshot, which nobody else ever asks for, if the hold has lasted since; replies as
-    /// [`crate::event::Command::CreateSnapshot`]. The hold is over then.
+    /// Make this snapshot, which nobody else ever asks for, if the barrier has lasted since; replies as
+    /// [`crate::event::Command::CreateSnapshot`]. That ends the barrier.
     Take(SnapshotId),
     /// Let the writes go on; over already is over.
     End,

@@ -1,4 +1,4 @@
-//! Requests that quiesce a volume's writes (a *hold*) for a group snapshot: both the coordinator's side and that of the leader's engine.
+//! Requests that quiesce a volume's writes (a write barrier) for a group snapshot: both the coordinator's side and that of the leader's engine.
 //!
 //! Each request is sent at most once. Without a reply the outcome is unknown, so the coordinator aborts the whole attempt.
 
@@ -10,7 +10,7 @@ use cairn_api::control as api;
 use cairn_api::ids::{GroupId, NodeId, SnapshotId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_core::event::{Command, CommandError, CommandReply, HoldRequest, HoldStep};
+use cairn_core::event::{BarrierRequest, BarrierStep, Command, CommandError, CommandReply};
 use tokio::task::JoinSet;
 use tonic::Status;
 
@@ -20,7 +20,7 @@ use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
 /// How long a core, or another engine, may take. A hold lasts no longer, so that waiting for more is of no use.
-const TIMEOUT: Duration = cairn_core::event::HOLD_TIME_MAX;
+const TIMEOUT: Duration = cairn_core::event::BARRIER_TIME_MAX;
 
 /// On the engine that was asked: has it done if a replica here leads the volume.
 pub(crate) async fn serve(
@@ -29,19 +29,19 @@ pub(crate) async fn serve(
 ) -> Result<api::HoldVolumeReply, Status> {
     route::require_cluster(engine)?;
     let step = match request.step() {
-        api::HoldStep::Begin => HoldStep::Begin,
-        api::HoldStep::Take => HoldStep::Take(SnapshotId(request.snapshot_id)),
-        api::HoldStep::End => HoldStep::End,
+        api::HoldStep::Begin => BarrierStep::Begin,
+        api::HoldStep::Take => BarrierStep::Take(SnapshotId(request.snapshot_id)),
+        api::HoldStep::End => BarrierStep::End,
         api::HoldStep::Unspecified => return Err(Status::invalid_argument("step is missing: begin, take or end")),
     };
-    let wanted = HoldRequest {
+    let wanted = BarrierRequest {
         group: GroupId(request.volume_id),
         token: request.token,
         step,
     };
     let mut reason = "no disk of this engine serves".to_owned();
     for (_, thread) in engine.disks.serving() {
-        match ask(&thread, Command::Hold(wanted), TIMEOUT).await {
+        match ask(&thread, Command::WriteBarrier(wanted), TIMEOUT).await {
             Ok(CommandReply::Committed(index)) => {
                 return Ok(api::HoldVolumeReply {
                     index: index.get(),
@@ -49,7 +49,7 @@ pub(crate) async fn serve(
                 });
             }
             // Any replica that holds nothing has ended what it held.
-            Ok(_) if step == HoldStep::End => {}
+            Ok(_) if step == BarrierStep::End => {}
             Ok(_) => return Ok(api::HoldVolumeReply::default()),
             Err(AskError::Core(error @ (CommandError::UnknownGroup(_) | CommandError::NotLeader { .. }))) => {
                 reason = error.to_string();
@@ -58,21 +58,21 @@ pub(crate) async fn serve(
             Err(error) => return Err(Status::failed_precondition(error.to_string())),
         }
     }
-    if step == HoldStep::End {
+    if step == BarrierStep::End {
         return Ok(api::HoldVolumeReply::default());
     }
     Err(Status::failed_precondition(reason))
 }
 
 /// The volume's size in the snapshot that was just made.
-async fn size_of(thread: &Arc<dyn DiskThread>, wanted: HoldRequest) -> Result<u64, Status> {
+async fn size_of(thread: &Arc<dyn DiskThread>, wanted: BarrierRequest) -> Result<u64, Status> {
     let told = ask(thread, Command::Snapshots(wanted.group), TIMEOUT).await;
     let Ok(CommandReply::Snapshots(all)) = told else {
         return Err(Status::unavailable(
             "the snapshot was made, and its size is not reported",
         ));
     };
-    let HoldStep::Take(snapshot) = wanted.step else {
+    let BarrierStep::Take(snapshot) = wanted.step else {
         return Err(Status::internal("only what was taken has a size"));
     };
     let found = all.iter().find(|one| one.id == snapshot);
