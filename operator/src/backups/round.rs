@@ -95,6 +95,6 @@ fn back_up(
 }
 
 fn prove(plan: &Plan, cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
-    cluster.rehearse(repository, id, None, bytes_per_s(plan), &|_, _, _| {})?;
+    cluster.test_restore(repository, id, None, bytes_per_s(plan), &|_, _, _| {})?;
     repository.note_verified(id, &repository.manifest(id)?, now_unix_s())
 }

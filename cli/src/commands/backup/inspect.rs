@@ -102,7 +102,7 @@ pub(super) fn verify(
     let bar = ByteBar::start(manifest.data_bytes(), format!("verifying {id}"));
     let verified: Result<(), Error> = if restores {
         job.cluster()?
-            .rehearse(&repository, &id, encrypted, None, &|what, done, all| {
+            .test_restore(&repository, &id, encrypted, None, &|what, done, all| {
                 bar.say(what, done, all);
             })
     } else {

@@ -14,7 +14,7 @@ impl Cluster {
     /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
     /// It is encrypted as the backup's volume was, unless `encrypted` says otherwise. Without `bytes_per_s`, reading it back gives way to
     /// the clients of its disk.
-    pub fn rehearse(
+    pub fn test_restore(
         &self,
         repository: &Repository,
         id: &BackupId,
@@ -23,7 +23,7 @@ impl Cluster {
         progress: Progress<'_>,
     ) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
-        // One name for each volume, so that what a crash leaves goes with the next rehearsal.
+        // One name for each volume, so that what a crash leaves goes with the next test restore.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
         self.discard(&name)?;
         // It takes only the settings that say where the data may be.
