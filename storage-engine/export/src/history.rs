@@ -11,18 +11,7 @@ use cairn_core::membership::first_epoch;
 use cairn_format::base::Base;
 use cairn_format::entry::EntryHeader;
 
-use crate::replica::{Replica, State};
-
-/// A snapshot that a replica has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Snapshot {
-    /// The id of the snapshot within its volume.
-    pub id: SnapshotId,
-    /// The index of the entry that made it.
-    pub at: u64,
-    /// The volume's size then.
-    pub size_blocks: u64,
-}
+use crate::replica::{Replica, Snapshot, State};
 
 /// A replica at the end of its log.
 pub struct History {

@@ -9,10 +9,10 @@ use cairn_core::BASES_MAX;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_format::checksum::crc32c;
 
-use crate::history::{History, Snapshot};
+use crate::history::History;
 use crate::layer::{Layer, Loss, NOW, Slot};
 use crate::region::Region;
-use crate::replica::Replica;
+use crate::replica::{Replica, Snapshot};
 
 /// A block of an image that is not simply zeros.
 pub enum Piece {

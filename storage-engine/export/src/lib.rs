@@ -30,9 +30,9 @@ mod segments;
 mod source;
 
 pub use geometry::derive_superblock;
-pub use history::{History, Snapshot};
+pub use history::History;
 pub use image::{Image, Piece};
 pub use layer::Loss;
 pub use region::{Logged, Region};
-pub use replica::Replica;
+pub use replica::{Replica, Snapshot};
 pub use source::{Device, NewerFormat};

@@ -19,10 +19,19 @@ use cairn_format::table::{KeptEntry, TableGroup};
 use cairn_format::transfer::{CHECKPOINTED, CatchingUp, PRIVATE_SNAPSHOT, Transfer};
 use cairn_format::volume_state::VolumeState;
 
-use crate::history::Snapshot;
-
 /// Entries that the state contains are remembered so far back, to tell one that is written again from one that replaces another.
 const CONTAINED_MAX: u64 = 1 << 16;
+
+/// A snapshot that a replica has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    /// The id of the snapshot within its volume.
+    pub id: SnapshotId,
+    /// The index of the entry that made it.
+    pub at: u64,
+    /// The volume's size then.
+    pub size_blocks: u64,
+}
 
 /// A volume at one index of its log, except for its blocks.
 #[derive(Clone)]

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -21,8 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::dates;
-use crate::enrol;
+use crate::dates::{self, time_of};
 use crate::identity::{Identity, IdentityError, Role};
 use crate::pem::{self, PemError};
 use crate::watched::Watched;
@@ -283,11 +283,6 @@ impl Current {
     }
 }
 
-/// Seconds since 1970 as a time.
-pub(crate) fn time_of(unix_s: i64) -> OffsetDateTime {
-    OffsetDateTime::from_unix_timestamp(unix_s).unwrap_or(OffsetDateTime::UNIX_EPOCH)
-}
-
 /// Whom the first certificate names, and from when to when it holds. One that ends soon is warned of.
 fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityError> {
     let certificate = chain.first().ok_or(IdentityError::Nobody(0))?;
@@ -316,6 +311,13 @@ pub(crate) fn any_engine() -> ServerName<'static> {
     ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
 }
 
+/// SHA-256. That of a certificate is its fingerprint.
+pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
+    hash
+}
+
 /// What certificates must come from.
 #[derive(Clone, Debug)]
 enum Trust {
@@ -326,7 +328,7 @@ enum Trust {
 }
 
 /// For who has a token, and with it the fingerprint of the authority.
-pub(crate) fn token_client(authority: [u8; 32]) -> Result<ClientConfig, rustls::Error> {
+pub(crate) fn token_client(authority: [u8; 32], protocol: &[u8]) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(provider());
     let engines = Engines {
         trust: Trust::Fingerprint(authority),
@@ -339,7 +341,7 @@ pub(crate) fn token_client(authority: [u8; 32]) -> Result<ClientConfig, rustls::
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(engines))
         .with_no_client_auth();
-    config.alpn_protocols = vec![enrol::PROTOCOL.to_vec()];
+    config.alpn_protocols = vec![protocol.to_vec()];
     Ok(config)
 }
 
@@ -360,9 +362,7 @@ impl Engines {
             Trust::Authorities(roots) => return Ok(Arc::clone(roots)),
             Trust::Fingerprint(fingerprint) => fingerprint,
         };
-        let named = between
-            .iter()
-            .find(|authority| enrol::fingerprint(authority) == *fingerprint);
+        let named = between.iter().find(|authority| hash(authority) == *fingerprint);
         let named = named.ok_or_else(|| {
             rustls::Error::General("the server's CA is not the one that the token is from".to_owned())
         })?;

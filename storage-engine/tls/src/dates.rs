@@ -6,8 +6,6 @@ use std::io;
 use rustls::CertificateError;
 use time::OffsetDateTime;
 
-use crate::credentials::{Current, time_of};
-
 /// What to do about it.
 const REMEDY: &str = "set the clock that is wrong, or renew the certificate";
 
@@ -33,8 +31,13 @@ pub(crate) fn dated(error: io::Error) -> io::Error {
 }
 
 /// When the own certificate holds, for who hears that it does not.
-pub(crate) fn own(current: &Current) -> String {
-    let [begins, ends] = [current.begins_unix_s, current.ends_unix_s].map(time_of);
+pub(crate) fn own(begins_unix_s: i64, ends_unix_s: i64) -> String {
+    let [begins, ends] = [begins_unix_s, ends_unix_s].map(time_of);
     let now = time_of(OffsetDateTime::now_utc().unix_timestamp());
     format!("it is valid from {begins} to {ends}, and this machine's clock says {now}: {REMEDY}")
+}
+
+/// Seconds since 1970 as a time.
+pub(crate) fn time_of(unix_s: i64) -> OffsetDateTime {
+    OffsetDateTime::from_unix_timestamp(unix_s).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

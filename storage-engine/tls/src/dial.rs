@@ -17,7 +17,7 @@ use tokio_util::either::Either;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 
-use crate::credentials::{Credentials, any_engine};
+use crate::credentials::{Credentials, Current, any_engine};
 use crate::dates;
 
 /// Connects to the host and port of an address, and proves who asks if that is known.
@@ -41,7 +41,8 @@ impl Connector {
     /// From when to when the own certificate holds, and what the clock here says: for who hears from an engine that it does not. `None` without one.
     pub fn own_dates(&self) -> Option<String> {
         let credentials = self.credentials.as_ref()?;
-        Some(dates::own(&credentials.current()))
+        let current: Arc<Current> = credentials.current();
+        Some(dates::own(current.begins_unix_s, current.ends_unix_s))
     }
 
     async fn connect(self, host: String, port: u16) -> io::Result<Stream> {

@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
-use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject as _;
@@ -29,7 +28,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::authority::{Authority, AuthorityError};
-use crate::credentials::{any_engine, provider, token_client};
+use crate::credentials::{any_engine, hash, provider, token_client};
 use crate::identity::{Identity, Role};
 use crate::pem;
 
@@ -105,17 +104,6 @@ struct Waiting {
     until: Instant,
 }
 
-fn hash(bytes: &[u8]) -> [u8; 32] {
-    let mut hash = [0; 32];
-    hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
-    hash
-}
-
-/// What a token knows an authority by.
-pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
-    hash(certificate)
-}
-
 impl fmt::Display for JoinToken {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (authority, secret) = (
@@ -160,7 +148,9 @@ impl JoinToken {
     async fn enrol(&self, who: Option<&str>) -> io::Result<Enrolled> {
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let stream = TcpStream::connect(&self.address).await?;
-        let connector = TlsConnector::from(Arc::new(token_client(self.authority).map_err(io::Error::other)?));
+        let connector = TlsConnector::from(Arc::new(
+            token_client(self.authority, PROTOCOL).map_err(io::Error::other)?,
+        ));
         let mut stream = connector.connect(any_engine(), stream).await?;
         let question = Question {
             secret: URL_SAFE_NO_PAD.encode(self.secret),
@@ -212,7 +202,7 @@ impl Issuer {
         waiting.insert(hash(&secret), Waiting { identity, until });
         Ok(JoinToken {
             address: address.to_owned(),
-            authority: fingerprint(&certificate),
+            authority: hash(&certificate),
             secret,
         })
     }

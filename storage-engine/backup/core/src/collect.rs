@@ -24,10 +24,9 @@ pub use crate::evidence::Collected;
 use crate::evidence::{Evidence, Live};
 use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, Origin};
 use crate::mutation::Mutation;
-use crate::notes::note;
 use crate::pins::Pin;
 use crate::receipts::{deletion, receipt, unless_refused};
-use crate::repository::Repository;
+use crate::repository::{Repository, note};
 use crate::sightings::Look;
 use crate::store::{AHEAD, Object, pipelined};
 

@@ -13,12 +13,8 @@ use crate::error::{Damage, Error, Result, if_intact};
 use crate::fetch::fetch;
 use crate::format::{BackupId, Extent, Generation, Id, Manifest, ObjectId};
 use crate::layers::read_part;
-use crate::repository::{Repository, folder};
+use crate::repository::{Repository, folder, note};
 use crate::store::Object;
-
-pub(crate) fn note(key: &str) -> String {
-    format!("damaged/{key}")
-}
 
 impl Repository {
     /// Session, time and key of each.

@@ -14,9 +14,8 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, Manifest, Origin, TOMBSTONE};
-use crate::notes::note;
 use crate::pins::Pin;
-use crate::repository::{Repository, folder};
+use crate::repository::{Repository, folder, note};
 use crate::store::{Object, Span};
 
 /// The key of a receipt. It has the origin, so that a list reads no manifest.

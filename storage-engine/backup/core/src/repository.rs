@@ -9,7 +9,6 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result, if_intact, twice};
 use crate::format::{BackupId, Footer, Generation, Id, Manifest, ObjectId, RepositoryKey, TOMBSTONE};
-use crate::notes::note;
 use crate::store::{AHEAD, OBJECT_BYTES_MAX, Object, Pending, Span, Store, pipelined};
 
 /// See the module.
@@ -169,4 +168,9 @@ fn unless_locked(deleted: Result<()>) -> Result<bool> {
 
 pub(crate) fn folder(kind: &str, volume: Option<&str>) -> String {
     volume.map_or_else(|| format!("{kind}/"), |volume| format!("{kind}/{volume}/"))
+}
+
+/// The key of the note that marks an object as corrupt.
+pub(crate) fn note(key: &str) -> String {
+    format!("damaged/{key}")
 }

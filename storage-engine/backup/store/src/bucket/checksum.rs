@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cairn_backup_core::format::Id;
 use cairn_backup_core::store::Span;
 use cairn_backup_core::{Damage, Error, Result};
+use hyper::Method;
 use md5::{Digest as _, Md5};
 
 use super::Objects;
@@ -31,6 +32,20 @@ pub(super) fn headers(provider: Provider, body: &[u8]) -> BTreeMap<&'static str,
         );
     }
     sums
+}
+
+impl Call {
+    /// With checksums, which the store should compare before it takes the body.
+    pub(super) fn put(provider: Provider, key: &str, body: Bytes) -> Self {
+        let mut call: Self = Self::new(Method::PUT, Some(key));
+        call.headers = headers(provider, &body);
+        call.headers.insert("content-length", body.len().to_string());
+        if provider == Provider::Azure {
+            call.headers.insert("x-ms-blob-type", "BlockBlob".to_owned());
+        }
+        call.body = body;
+        call
+    }
 }
 
 fn is_acknowledged(call: &Call, reply: &Reply) -> bool {

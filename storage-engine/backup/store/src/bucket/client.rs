@@ -13,9 +13,7 @@ use hyper::{Method, Request};
 use tokio::time::Instant;
 use url::{Url, form_urlencoded};
 
-use super::checksum;
 use super::credentials::{Credentials, Secret};
-use super::provider::Provider;
 use super::proxy::{Routes, is_loopback};
 use super::reply::Reply;
 use super::settings::Bucket;
@@ -53,20 +51,6 @@ impl Call {
             headers: BTreeMap::new(),
             body: Bytes::new(),
             expects_mismatch: false,
-        }
-    }
-
-    /// With checksums, which the store should compare before it takes the body.
-    pub(super) fn put(provider: Provider, key: &str, body: Bytes) -> Self {
-        let mut headers: BTreeMap<&'static str, String> = checksum::headers(provider, &body);
-        headers.insert("content-length", body.len().to_string());
-        if provider == Provider::Azure {
-            headers.insert("x-ms-blob-type", "BlockBlob".to_owned());
-        }
-        Self {
-            headers,
-            body,
-            ..Self::new(Method::PUT, Some(key))
         }
     }
 

@@ -8,7 +8,7 @@ use cairn_format::peer::{KeptSlots, SlotMask};
 use cairn_format::portion::{Portion, Row};
 
 use super::cut::{cut, record_blocks};
-use super::pull::reply_cost;
+use super::flow::reply_cost;
 use crate::disk::DiskContext;
 use crate::group::lost::note_received;
 use crate::log::{Record, Ticket};

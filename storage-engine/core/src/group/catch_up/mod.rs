@@ -98,6 +98,7 @@ mod batch;
 mod converge;
 mod cut;
 mod feed;
+mod flow;
 mod install;
 mod lead;
 mod mark;

@@ -16,62 +16,16 @@ use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
-use super::receive::{REPLY_ROOM_BLOCKS, Receiver};
+use super::flow::{REPLY_BYTES_MIN, reply_cost};
+use super::receive::{OpenRequest, REPLY_ROOM_BLOCKS, Receiver};
 use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::map::{LEAF_SLOTS, StagedRow};
 use crate::mutation::mutated;
-use crate::time::Timestamp;
 
-/// A sender may put so much data into a reply, however little is left of the grant.
-pub(super) const REPLY_BYTES_MIN: u64 = 256 << 10;
 /// Under the administrator's limit, and under the throttle, the window is what arrives in so long. More would come in bursts.
 const LIMITED_SPAN: Duration = Duration::from_millis(20);
 const THROTTLED_SPAN: Duration = Duration::from_millis(5);
-/// On a busy link it covers two round trips instead, up to this.
-const SPAN_MAX: Duration = Duration::from_millis(250);
-
-/// What a reply with so much data counts for against a grant. Without data it may still have as much metadata.
-pub(super) fn reply_cost(data_bytes: u64) -> u64 {
-    data_bytes.max(REPLY_BYTES_MIN / 2)
-}
-
-/// A request whose replies are awaited. Its address is that of the next one.
-pub(super) struct OpenRequest {
-    request: CatchUpRequest,
-    sent_at: Timestamp,
-}
-
-/// Measures the time from a grant to the first reply that needed it.
-#[derive(Default)]
-pub(super) struct RoundTrip {
-    mean: Duration,
-    /// The stream and its limit before that grant, and when that was sent.
-    timed: Option<(StreamGrant, Timestamp)>,
-}
-
-impl RoundTrip {
-    fn before_grant(&mut self, grant: &StreamGrant, now: Timestamp) {
-        self.timed = self
-            .timed
-            .filter(|(timed, _)| timed.id == grant.id)
-            .or(Some((*grant, now)));
-    }
-
-    fn before_reply(&mut self, grant: &StreamGrant, now: Timestamp) {
-        if let Some((_, since)) = self
-            .timed
-            .take_if(|(timed, _)| grant.received_bytes >= timed.limit_bytes)
-        {
-            self.mean = (self.mean * 3 + now.since(since).min(SPAN_MAX)) / 4;
-        }
-    }
-
-    fn window_bytes(&self, bytes_per_s: u64, span_min: Duration) -> u64 {
-        u64::try_from(u128::from(bytes_per_s) * (self.mean * 2).clamp(span_min, SPAN_MAX).as_micros() / 1_000_000)
-            .unwrap_or(u64::MAX)
-    }
-}
 
 impl Receiver {
     /// Only a learner gives way to its disk's clients. A voter cannot know whether writes wait for it; its leader does.

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_format::entry::EntryId;
-use cairn_format::peer::{CatchUpOffer, Urgency};
+use cairn_format::peer::{CatchUpOffer, CatchUpRequest, Urgency};
 use cairn_format::transfer::{CHECKPOINTED, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
 use super::batch::Batches;
+use super::flow::RoundTrip;
 use super::install::snapshot_message;
-use super::pull::{OpenRequest, RoundTrip};
 use crate::disk::DiskContext;
 use crate::event::CatchUpStatus;
 use crate::log::Record;
@@ -23,6 +23,12 @@ const SLOT_BYTES: u64 = 16;
 pub(crate) const REPLY_ROOM_BLOCKS: u64 = 256 + 64;
 /// A transfer without a leader for so long gives its reservation and its turn to others. What it has staged stays.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// A request whose replies are awaited. Its address is that of the next one.
+pub(super) struct OpenRequest {
+    pub(super) request: CatchUpRequest,
+    pub(super) sent_at: Timestamp,
+}
 
 /// The part of a transfer that does not outlive the process. The rest is in the map.
 pub(crate) struct Receiver {

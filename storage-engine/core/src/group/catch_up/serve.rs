@@ -14,8 +14,8 @@ use cairn_format::peer::{
 use cairn_format::portion::RowContent;
 
 use super::super::Group;
+use super::flow::{REPLY_BYTES_MIN, reply_cost};
 use super::plan::{AnswerPlan, Planned, plan, portions_of};
-use super::pull::{REPLY_BYTES_MIN, reply_cost};
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::loss::Loss;
