@@ -4,6 +4,10 @@ use cairn_api::control::{Disk, DiskCondition, DiskSymptom, NodeStatus};
 
 use crate::regions;
 
+/// Protocol: `cairn disk export` begins a line with this while the disk is in use, and `kubectl cairn` then stops the engine.
+/// The two may be of different releases, so it must never change.
+pub const EXPORT_WAITING_MARKER: &str = "Waiting for disk ";
+
 /// What the cluster knows of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskStatus {

@@ -12,6 +12,7 @@ use std::process::{Child, ChildStdin, ExitCode, ExitStatus, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use cairn_client::disks::EXPORT_WAITING_MARKER;
 use serde_json::{Value, json};
 
 use super::image::Image;
@@ -19,9 +20,6 @@ use crate::args::{DiskExportArgs, GlobalArgs};
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{Kubectl, cannot_run, name, obstacle, text};
 use crate::output::{Output, remark};
-
-/// How the export's line begins that says that the disk is in use.
-const WAITING: &str = "Waiting for disk ";
 
 /// The pod that reads. Dropping it cleans up.
 struct Reader {
@@ -243,7 +241,7 @@ impl Reader {
                 continue;
             }
             remark(&line);
-            if self.may_stop_engine && line.starts_with(WAITING) {
+            if self.may_stop_engine && line.starts_with(EXPORT_WAITING_MARKER) {
                 self.restart_engine();
             }
         }

@@ -96,7 +96,7 @@ impl Entry {
         let refusal = status.filter(|status| status.code() != Code::Ok);
         self.result = Some(refusal.map_or_else(
             || "done".to_owned(),
-            |status| format!("{:?}: {}", status.code(), status.message()),
+            |status| read::result_prefix(status.code()) + status.message(),
         ));
     }
 }

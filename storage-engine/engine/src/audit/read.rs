@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use cairn_api::control as api;
 use jiff::Timestamp;
 use serde_json::Value;
+use tonic::Code;
 
 use super::AuditConfig;
 use super::file::numbered;
@@ -93,6 +94,11 @@ fn is_repeated(one: &api::Change, other: &api::Change) -> bool {
     one == other
 }
 
+/// The log stores a refusal as this prefix and its message. Only the prefix may be matched.
+pub(super) fn result_prefix(code: Code) -> String {
+    format!("{code:?}: ")
+}
+
 /// What drivers and the operator ask for all day. What was refused for want of a right is never that.
 fn is_routine(line: &Value) -> bool {
     let lacks = |field: &str| line["asked"][field].is_null();
@@ -109,7 +115,7 @@ fn is_routine(line: &Value) -> bool {
     is_usual
         && !line["result"]
             .as_str()
-            .is_some_and(|result| result.starts_with("PermissionDenied"))
+            .is_some_and(|result| result.starts_with(&result_prefix(Code::PermissionDenied)))
 }
 
 fn names(asked: &Value, volume: &str) -> bool {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_client::disks::EXPORT_WAITING_MARKER;
 use cairn_client::{Failure, exit_code, report};
 use cairn_export::Loss;
 use serde_json::{Value, json};
@@ -45,7 +46,10 @@ pub(super) fn fail(failure: &Failure) -> ExitCode {
 
 /// `kubectl cairn` stops the engine when it reads this line.
 pub(super) fn waiting(disk: &Path) {
-    print(true, &format!("Waiting for disk {} to be released.", disk.display()));
+    print(
+        true,
+        &format!("{EXPORT_WAITING_MARKER}{} to be released.", disk.display()),
+    );
 }
 
 impl Report {
