@@ -1,4 +1,5 @@
-//! Sets a volume's settings with one call for each kind, for engines that ignore a request's `settings`. Until abdf5d7.
+//! Fallbacks for engines that do not list lost blocks, or that ignore a request's `settings` and need one call for each kind of
+//! setting. Until abdf5d7.
 
 use cairn_api::control::control_client::ControlClient;
 use cairn_api::control::{self as api, Volume};
@@ -6,6 +7,15 @@ use cairn_api::spec::VolumeSpec;
 use tonic::{Response, Status};
 
 use crate::transport::Transport;
+
+/// How long a loss counts as a problem if the engine reports only when it last met one.
+const LOST_WITHIN_S: u64 = 3600;
+
+/// The age of a recent loss on a disk that does not list its lost blocks.
+pub(crate) fn unlisted_loss_s_ago(disk: &api::DiskActivity) -> Option<u64> {
+    disk.lost_s_ago
+        .filter(|ago| *ago < LOST_WITHIN_S && !disk.lists_lost_blocks)
+}
 
 /// Gives a volume those of its creation's settings that have no field in the request, unless the engines have applied them.
 ///

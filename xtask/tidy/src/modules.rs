@@ -123,6 +123,7 @@ const ENGINE_ROWS: Rows = &[
     &["fakes", "identity", "meta"],
     &["devices"],
     &["state"],
+    &["compat"],
     &["certificate", "peers"],
     &["access"],
     &["reconcile"],

@@ -17,8 +17,6 @@ const DAY_S: u64 = 86_400;
 const ENDS_WITHIN_S: i64 = 7 * 86_400;
 const FULL_WITHIN_S: u64 = 5 * DAY_S;
 const FULL_FROM_PERCENT: u64 = 60;
-/// An engine of an earlier release tells only when it has last met a lost block.
-const LOST_WITHIN_S: u64 = 3600;
 
 pub(super) fn present(found: &mut Found, seen: &Observation) {
     let measured = seen.engines.iter().flat_map(|engine| &engine.disks);
@@ -126,10 +124,7 @@ fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
             &format!("needs {shortfall} more memory for its block maps"),
         );
     }
-    if let Some(ago) = activity
-        .lost_s_ago
-        .filter(|ago| *ago < LOST_WITHIN_S && !activity.lists_lost_blocks)
-    {
+    if let Some(ago) = crate::compat::unlisted_loss_s_ago(activity) {
         add(
             "BlocksLost",
             &format!("has lost a block that no other replica had, {} ago", span(ago)),

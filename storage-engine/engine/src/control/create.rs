@@ -17,8 +17,8 @@ use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::with_room_for;
 use cairn_catalogue::{
-    Catalogue, Command, LABELS_MAX, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord,
-    Source, Terms, Tier, Update, VolumePhase, VolumePolicy,
+    Catalogue, Command, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, Terms,
+    Tier, Update, VolumePhase, VolumePolicy,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -28,6 +28,7 @@ use super::encryption::{self, DataKey};
 use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::{clones, hung, moves, overcommit, restore, terms};
+use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
@@ -87,8 +88,8 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
                 volume.command(key, policy.as_ref())
             })
             .await?;
-            if policy.is_none() {
-                record(engine, group, &volume, request.restore_bytes).await?;
+            if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
+                compat::record_placement(engine, group, &volume.pool, volume.replicas, request.restore_bytes).await?;
             }
             (group, volume.is_strict, volume.writable_bytes)
         }
@@ -154,20 +155,6 @@ async fn policy(
         },
         ..policy
     }))
-}
-
-/// Stores pool and count. During an upgrade, or after a crash before this, the planner takes them from where the replicas are.
-async fn record(engine: &Engine, group: GroupId, volume: &NewVolume, restore_bytes: u64) -> Result<(), Status> {
-    if feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
-        let command = PlacementCommand::Record {
-            group,
-            pool: volume.pool.clone(),
-            replicas: u32::try_from(volume.replicas).ok(),
-            restore_bytes,
-        };
-        engine.meta.execute(&command.into()).await?;
-    }
-    Ok(())
 }
 
 /// Where a volume that is no clone is to be made, or the one that is the same.

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
@@ -16,6 +15,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::{convert, survey};
+use crate::compat;
 use crate::disks::{DiskState, ask};
 use crate::meta::group::Meta;
 use crate::state::Engine;
@@ -154,7 +154,7 @@ pub(crate) async fn gather(
                 return refuse(Code::Unavailable, "is still reading its disks, or one of them is busy");
             }
             Ok(reply) => reply,
-            Err(status) if is_unsupported(status.code()) => {
+            Err(status) if compat::lacks_salvage(&status) => {
                 return refuse(Code::FailedPrecondition, "is too old to take part: upgrade it first");
             }
             Err(_) => continue,

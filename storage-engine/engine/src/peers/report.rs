@@ -13,9 +13,10 @@ use cairn_catalogue::{
     Catalogue, Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand,
     VolumeRecord, codec,
 };
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::{convert, feature_gates, route};
+use crate::compat;
 use crate::state::Engine;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -72,12 +73,11 @@ pub(crate) async fn step(
         )
     };
     let reply: Reply<api::AdvanceSwapReply> = match send(step).await {
-        // The meta leader is of an earlier release.
-        Err(status) if step == MoveStep::Joined && status.code() == Code::InvalidArgument => {
+        Err(status) if compat::lacks_step(step, &status) => {
             let current: Arc<Catalogue> = route::current_catalogue(engine)
                 .await
                 .map_err(|status| status.message().to_owned())?;
-            if !is_joining(&current, group, replica) {
+            if !compat::is_joining(&current, group, replica) {
                 return Ok(());
             }
             send(MoveStep::Settled).await
@@ -87,13 +87,6 @@ pub(crate) async fn step(
     reply
         .map(drop)
         .map_err(|status| format!("not reported: {}", status.message()))
-}
-
-/// Earlier releases know only `Settled`, which would also end the replica's departure if its move is over.
-fn is_joining(current: &Catalogue, group: GroupId, replica: ReplicaId) -> bool {
-    current
-        .member_changes(group)
-        .is_some_and(|changes| changes.move_of(replica).is_some())
 }
 
 /// Tells the meta leader of a replica, wherever the leader is.
@@ -138,7 +131,7 @@ pub(crate) async fn advance_swap(
             let (group, joining): (GroupId, ReplicaId) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
             if step == MoveStep::Joined && !feature_gates::are_known(&engine, &engine.meta.view(), Feature::JoinedStep)
             {
-                if !is_joining(&*engine.meta.barrier().await?, group, joining) {
+                if !compat::is_joining(&*engine.meta.barrier().await?, group, joining) {
                     return Ok(api::AdvanceSwapReply {});
                 }
                 step = MoveStep::Settled;

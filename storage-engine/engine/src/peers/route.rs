@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_catalogue::{Catalogue, Refusal};
@@ -16,6 +15,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::hops::{self, HOPS};
 use super::{catalogue_watch, quorum};
+use crate::compat::{self, KNOWN_REVISION};
 use crate::config::address;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
@@ -37,8 +37,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub const FRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader may take to send the catalogue to an engine that waits for it in the background.
 const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The revision of the catalogue that the asker holds: if it is the current one, the reply has nothing else.
-const KNOWN_REVISION: &str = "cairn-known-revision";
 /// The asker's control address, in a probe: an engine that has lost the catalogue learns from it whom to ask.
 const ASKER: &str = "cairn-asker";
 /// How long an engine may take to say that it is there.
@@ -327,9 +325,19 @@ pub(crate) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> 
 /// The catalogue from the engine at `address`, which asks the leader if it may be asked `hops` times further.
 pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
     match watch(engine, address, hops, false).await {
-        Err(status) if is_unsupported(status.code()) => fetch_whole(engine, address, hops)
+        Err(status) if compat::lacks_catalogue_watch(&status) => {
+            let decode = |reply: &api::Catalogue| {
+                let theirs: Catalogue = super::convert::catalogue_from(reply)?;
+                check_lineage(&engine.meta, &theirs).map(|()| theirs)
+            };
+            compat::fetch_whole(
+                engine,
+                address,
+                hops::request(api::GetCatalogueRequest {}, hops),
+                decode,
+            )
             .await
-            .inspect(|_| engine.meta.follow(address)),
+        }
         result => result,
     }
 }
@@ -351,27 +359,6 @@ pub(crate) async fn next_catalogue(engine: &Engine) -> Option<Arc<Catalogue>> {
         .await
         .ok()?
         .ok()
-}
-
-/// From an engine of an earlier release.
-async fn fetch_whole(engine: &Engine, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
-    let mut request = hops::request(api::GetCatalogueRequest {}, hops);
-    let view = engine.meta.view();
-    if view.cluster.is_some() {
-        request.metadata_mut().insert(KNOWN_REVISION, view.applied.get().into());
-    }
-    let reply = engine
-        .channels
-        .client(address)?
-        .get_catalogue(request)
-        .await?
-        .into_inner();
-    if reply.record.is_empty() && reply.revision == view.applied.get() {
-        return Ok(view);
-    }
-    let theirs: Catalogue = super::convert::catalogue_from(&reply)?;
-    check_lineage(&engine.meta, &theirs)?;
-    Ok(Arc::new(theirs))
 }
 
 fn check_lineage(meta: &Meta, theirs: &Catalogue) -> Result<(), Status> {

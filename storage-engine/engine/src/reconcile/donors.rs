@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_catalogue::donors::{self, Donor, Verdict};
@@ -19,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::watch::Task;
 use super::{repairs, replicas};
+use crate::compat;
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, on_leader};
@@ -101,8 +101,7 @@ impl DonorDriver {
                 }
                 reply.verified
             }
-            // An earlier release cannot use a donor, and its upgrade waits for the rebuild.
-            Err(status) if is_unsupported(status.code()) => verifies,
+            Err(status) if compat::lacks_donors(&status) => verifies,
             Err(status) => {
                 tracing::debug!(replica = %donor, %status, "the volume's leader has not taken a donor");
                 false
@@ -143,7 +142,7 @@ async fn fence_all<'a>(disks: &DiskSet, view: &'a Catalogue) -> Vec<(DiskId, &'a
     found
 }
 
-/// The donors whose disks the planner needs. One of an earlier release cannot tell, and expects that `all` are dropped.
+/// The donors whose disks the planner needs, out of `all`.
 async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
     let request: Request<api::GetHealthRequest> = Request::new(api::GetHealthRequest::default());
     let asked = async {
@@ -158,8 +157,7 @@ async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<R
     let Ok(Ok(health)) = timeout(TIMEOUT, asked).await else {
         return BTreeSet::new();
     };
-    let told: Option<api::ReplicaIds> = health.into_inner().obstacles;
-    told.map_or(all, |told| told.ids.into_iter().map(ReplicaId).collect())
+    compat::obstacles_or(health.into_inner().obstacles, all)
 }
 
 async fn send(

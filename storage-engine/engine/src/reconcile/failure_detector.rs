@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use cairn_api::ids::NodeId;
 use cairn_catalogue::NodeRecord;
@@ -13,6 +12,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tonic::Request;
 
 use super::own_report::OwnReport;
+use crate::compat;
 use crate::peers::{data_probe, remains, report};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
@@ -86,7 +86,6 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
             remains::hear_of(engine, address, reply.get_ref().salvages);
             reply.get_ref().node_id == node.to_string()
         }
-        // An engine of an earlier release.
-        Err(status) => is_unsupported(status.code()),
+        Err(status) => compat::lacks_ping(&status),
     }
 }
