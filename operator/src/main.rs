@@ -37,6 +37,7 @@ mod crds;
 mod defaults;
 mod directories;
 mod drain;
+mod drain_verdict;
 mod engines;
 mod error;
 mod failover;

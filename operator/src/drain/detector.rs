@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 
 use super::idle::{self, DETECTOR, Maker, Phase};
 use super::node::NodeView;
-use super::permits::Verdict;
 use super::signs::{self, Cause};
 use crate::context::{Context, Error};
+use crate::drain_verdict::Verdict;
 
 /// Creates and deletes the detectors of all nodes.
 pub(super) async fn apply(

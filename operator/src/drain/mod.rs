@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
-//! | [`permits`], or [`compat`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
+//! | [`permits`], or [`drains`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
 //! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
 //! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
 //! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |
@@ -16,7 +16,6 @@
 //! A PodDisruptionBudget blocks only clients that use the eviction API: `kubectl drain`, the autoscaler, managed upgrades. It is no
 //! guarantee, because some of them time out after an hour. A node that is removed regardless is handled like any other loss.
 
-mod compat;
 mod detector;
 mod domains;
 mod idle;
@@ -47,6 +46,7 @@ pub(crate) use self::losses::Absences;
 use self::observe::ObservedNodes;
 use self::risks::Risks;
 use self::turns::Turn;
+use crate::compat::drains;
 use crate::conditions::State;
 use crate::context::{Context, Error};
 
@@ -118,7 +118,15 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
             memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
             permits::ask(context, &seen.health_report, health, &seen.nodes, &memory.turns).await
         }
-        (None, Some(cluster)) => compat::decide(cluster, &seen.nodes),
+        (None, Some(cluster)) => {
+            let candidates = seen.nodes.iter().map(|node| drains::Candidate {
+                name: node.name.clone(),
+                is_leaving: node.leaves.is_some(),
+                is_served: node.is_served,
+                is_permitted: node.budget == Some(true),
+            });
+            drains::decide(cluster, &Vec::from_iter(candidates))
+        }
         (None, None) => return Ok(()),
     };
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());

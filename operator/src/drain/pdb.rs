@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::idle::{self, GUARD, Maker, Phase};
 use super::node::NodeView;
-use super::permits::Verdict;
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
+use crate::drain_verdict::Verdict;
 
 /// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-guard";

@@ -17,31 +17,8 @@ use super::node::NodeView;
 use super::signs::Cause;
 use super::turns::Turn;
 use crate::context::Context;
+use crate::drain_verdict::Verdict;
 use crate::health::{self, HealthReport, Holder};
-
-/// What is decided about a node.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
-    /// Nothing of any volume is there.
-    Free,
-    /// Nobody wants it to go; who might is to ask first.
-    Held,
-    /// It may go now.
-    Permitted,
-    /// It is the only node, and may restart whenever somebody wants it to.
-    Alone,
-    /// It leaves for good, and still has replicas: what the engines say of them.
-    Emptying(String),
-    /// It has to wait, for this reason.
-    Refused(String),
-}
-
-impl Verdict {
-    /// Whether a drain has to wait.
-    pub(super) const fn blocks(&self) -> bool {
-        !matches!(self, Self::Free | Self::Permitted | Self::Alone)
-    }
-}
 
 /// Asks for the permits of the nodes that are to leave, and says what follows for each node.
 pub(super) async fn ask(

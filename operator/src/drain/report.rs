@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use kube::api::Api;
 
 use super::node::NodeView;
-use super::permits::Verdict;
 use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 use crate::crds::StorageNode;
+use crate::drain_verdict::Verdict;
 
 /// Leaves the findings for the conditions of StorageNodes, and makes an event of each that is new.
 pub(super) async fn report(

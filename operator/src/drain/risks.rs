@@ -18,8 +18,8 @@ use prometheus_client::registry::Registry;
 use super::idle::Phase;
 use super::locations::{Group, Locations};
 use super::node::NodeView;
-use super::permits::Verdict;
 use crate::conditions::{Finding, State};
+use crate::drain_verdict::Verdict;
 use crate::health::{self, Holder};
 
 /// How long a new guard may take to run.

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
 use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
 use cairn_api::reserved::ASLEEP;
@@ -44,14 +43,9 @@ pub(super) async fn note(
             )
             .await?;
     }
-    match label(context, health_report, volume, claim)
-        .await
-        .and(adopt(context, health_report, volume, namespace).await)
-    {
-        // During an upgrade.
-        Err(failure) if failure.code.is_some_and(is_unsupported) => Ok(()),
-        result => Ok(result?),
-    }
+    let labelled: Result<(), Failure> = label(context, health_report, volume, claim).await;
+    let adopted: Result<(), Failure> = adopt(context, health_report, volume, namespace).await;
+    Ok(crate::compat::unless_upgrading(labelled.and(adopted))?)
 }
 
 async fn label(

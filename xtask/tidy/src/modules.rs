@@ -77,7 +77,7 @@ const COMMANDS_ROWS: Rows = &[
 
 const OPERATOR: &str = "operator/src";
 const OPERATOR_ROWS: Rows = &[
-    &["fakes", "hash"],
+    &["drain_verdict", "fakes", "hash"],
     &["backup_owner", "binding"],
     &[
         "args",

@@ -8,20 +8,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::ClusterStatus;
 
-use super::node::NodeView;
-use super::permits::Verdict;
-use crate::compat::quorums;
+use super::quorums;
+use crate::drain_verdict::Verdict;
+
+/// A node that may need approval.
+pub(crate) struct Candidate {
+    pub(crate) name: String,
+    pub(crate) is_leaving: bool,
+    /// Its engine runs.
+    pub(crate) is_served: bool,
+    /// Its PDB allows eviction already.
+    pub(crate) is_permitted: bool,
+}
 
 /// Decides about each node, by its name.
-pub(super) fn decide(cluster: &ClusterStatus, nodes: &[NodeView]) -> BTreeMap<String, Verdict> {
-    let was_let_go = |node: &NodeView| node.leaves.is_some() && node.budget == Some(true);
-    let is_away = |node: &&NodeView| was_let_go(node) || !node.is_served;
+pub(crate) fn decide(cluster: &ClusterStatus, nodes: &[Candidate]) -> BTreeMap<String, Verdict> {
+    let was_let_go = |node: &Candidate| node.is_leaving && node.is_permitted;
+    let is_away = |node: &&Candidate| was_let_go(node) || !node.is_served;
     let mut away: BTreeSet<String> = nodes.iter().filter(is_away).map(|node| node.name.clone()).collect();
     let mut verdicts = BTreeMap::new();
     for node in nodes {
         let verdict = if !has_replicas(cluster, &node.name) {
             Verdict::Free
-        } else if node.leaves.is_none() {
+        } else if !node.is_leaving {
             Verdict::Held
         } else if was_let_go(node) {
             Verdict::Permitted
@@ -89,13 +98,12 @@ mod tests {
         }
     }
 
-    fn node(name: &str, is_leaving: bool, is_permitted: bool) -> NodeView {
-        NodeView {
+    fn node(name: &str, is_leaving: bool, is_permitted: bool) -> Candidate {
+        Candidate {
             name: name.to_owned(),
-            leaves: is_leaving.then_some(crate::health::Holder::Drain),
+            is_leaving,
             is_served: true,
-            budget: Some(is_permitted),
-            ..NodeView::default()
+            is_permitted,
         }
     }
 
