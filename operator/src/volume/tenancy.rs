@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
 use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
-use cairn_api::reserved::ASLEEP;
+use cairn_api::reserved::parse_asleep;
 use cairn_client::Failure;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error};
 use crate::health::HealthReport;
 
-/// A volume gets a new id when it falls asleep. The name of its backup has the old one, third from the end.
+/// A volume gets a new id when it falls asleep. The name of its backup has the old one.
 pub(super) fn has_slept_as(volume: &Volume, id: &str) -> bool {
-    let backup: Option<&str> = volume
+    volume
         .origin
         .as_ref()
-        .and_then(|origin| origin.name.split_once('@')?.1.strip_prefix(ASLEEP));
-    backup.is_some_and(|name| name.rsplit('.').nth(2) == Some(id))
+        .and_then(|origin| parse_asleep(origin.name.split_once('@')?.1))
+        .is_some_and(|(former, _)| former.get().to_string() == id)
 }
 
 pub(super) async fn note(

@@ -2,6 +2,8 @@
 //!
 //! Repositories record these names, and workers of every release find their snapshots by them. So the name is what stores the owner.
 
+use crate::ids::GroupId;
+
 /// The start of the names of backups that sleeping volumes depend on.
 pub const ASLEEP: &str = "asleep.";
 /// The start of the name of an [`Owner::Diverged`] snapshot.
@@ -42,8 +44,10 @@ impl Owner {
                 }
             }
             ["diverged", epoch, id] if epoch.parse::<u64>().is_ok() && is_hash(id, 8) => Self::Diverged,
-            // From a release by abdf5d7. Eight digits are more likely a user's date.
-            ["diverged", id] if is_hash(id, 8) && id.parse::<u64>().is_err() => Self::Diverged,
+            // From a release by abdf5d7. A date is more likely a user's.
+            ["diverged", id] if is_hash(id, 8) && !matches!(id.parse(), Ok(20_000_101..=20_991_231_u32)) => {
+                Self::Diverged
+            }
             _ => Self::User,
         }
     }
@@ -55,6 +59,12 @@ impl Owner {
             Self::User | Self::Diverged => false,
         }
     }
+}
+
+/// The volume's former id and its attachment epoch, from a backup named `asleep.CLUSTER.GENERATION.VOLUME.GENERATION.EPOCH`.
+pub fn parse_asleep(backup: &str) -> Option<(GroupId, u64)> {
+    let mut parts = backup.strip_prefix(ASLEEP)?.split('.');
+    Some((GroupId(parts.nth(2)?.parse().ok()?), parts.nth(1)?.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use cairn_api::ids::GroupId;
 use cairn_api::labels::COPY;
-use cairn_api::reserved::ASLEEP;
+use cairn_api::reserved::{ASLEEP, parse_asleep};
 
 use crate::catalogue::Catalogue;
 use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
@@ -62,8 +62,7 @@ pub fn backup_name(catalogue: &Catalogue, volume: &VolumeRecord, epoch: u64) -> 
 
 /// The volume and the epoch in such a name, if this catalogue has given it out.
 pub fn parse_backup_name(catalogue: &Catalogue, name: &str) -> Option<(GroupId, u64)> {
-    let mut parts = name.strip_prefix(&prefix(catalogue))?.split('.');
-    Some((GroupId(parts.next()?.parse().ok()?), parts.nth(1)?.parse().ok()?))
+    parse_asleep(name).filter(|_| name.starts_with(&prefix(catalogue)))
 }
 
 /// `TARGET/VOLUME@NAME` and `NAME` of each such backup that a volume still reads from, also one in the bin.
