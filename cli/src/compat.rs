@@ -5,6 +5,7 @@
 
 use cairn_api::control::{ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replica, Volume};
 use cairn_api::features::Feature;
+use cairn_api::status::{MemberRole, VolumeHealth};
 use tonic::Response;
 
 use crate::context::Context;
@@ -44,9 +45,9 @@ fn needs(volume: &Volume, node_id: &str) -> bool {
     let is_alive = |replica: &&Replica| {
         let status = replica.status.as_ref().filter(|status| !status.disk_unresponsive);
         replica.node_id != node_id
-            && status.is_some_and(|status| !["damaged", "removed"].contains(&status.role.as_str()))
+            && status.is_some_and(|status| !MemberRole::parse(&status.role).is_some_and(MemberRole::is_defunct))
     };
-    volume.health != "deleting"
+    volume.health != VolumeHealth::Deleting
         && volume.replicas.iter().any(|replica| replica.node_id == node_id)
         && volume.replicas.iter().filter(is_alive).count() * 2 <= volume.replicas.len()
 }

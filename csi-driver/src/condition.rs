@@ -2,6 +2,7 @@
 //! cannot store a pod status with duplicates.
 
 use cairn_api::control as api;
+use cairn_api::status::VolumeHealth as Health;
 
 use crate::protocol::csi::volume_health::VolumeHealthEntry;
 use crate::protocol::csi::{VolumeHealth, VolumeHealthErrorType};
@@ -28,14 +29,14 @@ fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
 }
 
 fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
-    let (status, reason, message) = match volume.health.as_str() {
-        "healthy" | "creating" | "deleting" => return None,
-        "unavailable" => (
+    let (status, reason, message) = match Health::parse(&volume.health) {
+        Some(Health::Healthy | Health::Creating | Health::Deleting) => return None,
+        Some(Health::Unavailable) => (
             VolumeHealthErrorType::Inaccessible,
             "NoMajority",
             "it has no quorum: I/O waits until a majority of its replicas is reachable",
         ),
-        _ => (
+        Some(Health::Degraded) | None => (
             VolumeHealthErrorType::Degraded,
             "ReplicaMissing",
             "it is degraded: a replica is missing or behind",

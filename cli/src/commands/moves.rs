@@ -1,6 +1,7 @@
 //! `cairn volume move` and `cairn volume explain`.
 
 use cairn_api::control;
+use cairn_api::status::VolumeHealth;
 
 use super::wait;
 use crate::args::MoveArgs;
@@ -56,7 +57,7 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
 
 /// A cancellation does not wait for the replicas that go back.
 fn leaving(volume: &control::Volume) -> Option<String> {
-    let is_leaving: bool = !volume.departing_replica_ids.is_empty() && volume.health != "unavailable";
+    let is_leaving: bool = !volume.departing_replica_ids.is_empty() && volume.health != VolumeHealth::Unavailable;
     is_leaving.then(|| "a replica is being removed".to_owned())
 }
 

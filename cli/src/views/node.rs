@@ -1,6 +1,7 @@
 //! Nodes as the planner sees them, and their drains.
 
 use cairn_api::control;
+use cairn_api::status::Fate;
 use serde::Serialize;
 
 use super::table::{Column, layout};
@@ -57,7 +58,10 @@ impl HealthView {
     /// From the API's answer.
     pub fn new(health: control::Health) -> Self {
         let mut nodes: Vec<NodeHealthView> = health.nodes.into_iter().map(NodeHealthView::new).collect();
-        let lost = health.former_nodes.into_iter().filter(|former| former.fate == "lost");
+        let lost = health
+            .former_nodes
+            .into_iter()
+            .filter(|former| former.fate == Fate::Lost);
         let lost: Vec<String> = lost
             .map(|former| former.name)
             .filter(|name| nodes.iter().all(|node| node.name != *name))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::limits::BURST_MS_DEFAULT;
+use cairn_api::status::MemberRole;
 use cairn_api::units::ByteSize;
 use cairn_api::{control, labels};
 use cairn_client::reports::Replication;
@@ -239,7 +240,7 @@ impl VolumeView {
             .iter()
             .chain(&volume.joining)
             .filter_map(|replica| replica.status.as_ref())
-            .filter(|status| status.role == "leader")
+            .filter(|status| status.role == MemberRole::Leader)
             .max_by_key(|status| status.term);
         let state = match volume.state() {
             control::VolumeState::Unspecified => "unknown",
@@ -366,11 +367,12 @@ impl ReplicaView {
 
     /// Its state as a replica of `volume`.
     pub(crate) fn state(&self, volume: &VolumeView) -> ReplicaState {
-        match (self.role.as_deref(), self.lacking_bytes, self.catch_up) {
-            (None, ..) if !self.created => ReplicaState::Creating,
-            (None, ..) => ReplicaState::Offline,
-            (Some("damaged"), ..) => ReplicaState::Corrupt,
-            (Some("removed"), ..) => ReplicaState::Removed,
+        let role: Option<MemberRole> = self.role.as_deref().and_then(MemberRole::parse);
+        match (role, self.lacking_bytes, self.catch_up) {
+            _ if self.role.is_none() && !self.created => ReplicaState::Creating,
+            _ if self.role.is_none() => ReplicaState::Offline,
+            (Some(MemberRole::Damaged), ..) => ReplicaState::Corrupt,
+            (Some(MemberRole::Removed), ..) => ReplicaState::Removed,
             (_, Some(lacking_bytes), _) => ReplicaState::OutOfSpace { lacking_bytes },
             (_, _, Some(CatchUpView { percent, bytes })) => ReplicaState::Rebuilding {
                 percent,
@@ -385,7 +387,7 @@ impl ReplicaView {
     pub(crate) fn raft_role(&self) -> Option<&str> {
         self.role
             .as_deref()
-            .filter(|role| !["damaged", "removed"].contains(role))
+            .filter(|role| !MemberRole::parse(role).is_some_and(MemberRole::is_defunct))
     }
 
     /// What keeps it behind, and what helps.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, Health, NodeStatus, Volume};
+use cairn_api::status::VolumeHealth;
 use cairn_api::units::counted;
 
 use crate::conditions::{Finding, State};
@@ -14,11 +15,11 @@ const NAMED_MAX: usize = 3;
 
 /// Judges the volumes of a cluster.
 pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
-    let with = |health: &str| -> Vec<&Volume> {
+    let with = |health: VolumeHealth| -> Vec<&Volume> {
         let volumes = cluster.volumes.iter();
         volumes.filter(|volume| volume.health == health).collect()
     };
-    let (stopped, degraded) = (with("unavailable"), with("degraded"));
+    let (stopped, degraded) = (with(VolumeHealth::Unavailable), with(VolumeHealth::Degraded));
     let all = cluster.volumes.len();
     if !stopped.is_empty() {
         let message = format!(

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::{ClusterStatus, NodeSpec, Replica, Volume};
+use cairn_api::status::MemberRole;
 
 /// What would stop if the engine of `node` did, while those named in `away` are not there either, whatever they say now. `None` if nothing would.
 pub(crate) fn loss(cluster: &ClusterStatus, node: &str, away: &BTreeSet<String>) -> Option<String> {
@@ -57,7 +58,7 @@ fn would_stop(volume: &Volume, node_id: &str, absent: &BTreeSet<&str>) -> bool {
 /// Whether a replica answers, and has all that it needs to vote.
 fn votes(replica: &Replica) -> bool {
     replica.status.as_ref().is_some_and(|status| {
-        ["leader", "follower", "candidate"].contains(&status.role.as_str()) && status.catch_up.is_none()
+        MemberRole::parse(&status.role).is_some_and(MemberRole::is_voter) && status.catch_up.is_none()
     })
 }
 

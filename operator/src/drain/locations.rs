@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairn_api::control::{ClusterStatus, Health, Volume};
+use cairn_api::status::VolumeHealth;
 
 use super::node::NodeView;
 use crate::context::Context;
@@ -74,7 +75,10 @@ impl Locations {
             pool: Some(volume.pool.clone()),
             nodes: volume.replicas.iter().map(|own| name_of(&own.node_id)).collect(),
         };
-        let volumes = cluster.volumes.iter().filter(|volume| volume.health != "deleting");
+        let volumes = cluster
+            .volumes
+            .iter()
+            .filter(|volume| volume.health != VolumeHealth::Deleting);
         let pools = present.values().map(|spec| {
             let disks = spec.disks.iter().filter(|disk| disk.size_bytes > 0);
             (spec.name.clone(), disks.map(|disk| disk.pool.clone()).collect())

@@ -4,6 +4,7 @@
 //! it is added explicitly. A node that a person retired is never readmitted automatically.
 
 use cairn_api::control::Health;
+use cairn_api::status::Fate;
 use cairn_client::{Engines, Failure, joining};
 
 use super::node::NodeView;
@@ -19,7 +20,7 @@ fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
     node.is_served
         && node.leaves.is_none()
         && health::node(health, &node.name).is_none()
-        && former.is_some_and(|former| former.fate == "retired" && is_by_operator(&former.retired_by))
+        && former.is_some_and(|former| former.fate == Fate::Retired && is_by_operator(&former.retired_by))
 }
 
 /// Adds those nodes. One that cannot be added now is tried again at the next look.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::{Health, NodeHealth, Volume};
+use cairn_api::status::Fate;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -141,16 +142,16 @@ fn watched<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeMap<&'a str, &'a 
 /// Such nodes whose replicas are all rebuilt, so that the cluster lists them only among its former ones.
 fn forgotten<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeSet<&'a str> {
     // The latest of each name comes first, and wins.
-    let fates: BTreeMap<&str, &str> = health
+    let fates: BTreeMap<&str, Option<Fate>> = health
         .former_nodes
         .iter()
         .rev()
-        .map(|former| (former.name.as_str(), former.fate.as_str()))
+        .map(|former| (former.name.as_str(), Fate::parse(&former.fate)))
         .collect();
     fates
         .into_iter()
         .filter(|(name, fate)| {
-            *fate == "lost" && has_engine(pods, name) && health.nodes.iter().all(|node| node.name != *name)
+            *fate == Some(Fate::Lost) && has_engine(pods, name) && health.nodes.iter().all(|node| node.name != *name)
         })
         .map(|(name, _)| name)
         .collect()

@@ -2,6 +2,7 @@
 
 use cairn_api::control::{Health, Replica, Volume};
 use cairn_api::labels::ORPHANED;
+use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_api::units::ByteSize;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -88,7 +89,7 @@ pub(super) fn status(
         ..old.clone()
     };
     let mut answers = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
-    if let Some(leader) = answers.find(|status| status.role == "leader") {
+    if let Some(leader) = answers.find(|status| status.role == MemberRole::Leader) {
         // Up to the next step of 3 to 6 % of the volume.
         let step: u64 = (volume.size_bytes / 32).next_power_of_two();
         let about = |bytes: u64| bytes.div_ceil(step).saturating_mul(step);
@@ -103,8 +104,8 @@ pub(super) fn status(
 /// Each change of its reason is an event on the claim.
 pub(super) fn healthy(volume: &Volume) -> Finding {
     let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
-    match volume.health.as_str() {
-        "unavailable" => Finding::new(
+    match VolumeHealth::parse(&volume.health) {
+        Some(VolumeHealth::Unavailable) => Finding::new(
             "Healthy",
             State::Bad,
             "VolumesUnavailable",
@@ -116,7 +117,7 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
             "BlocksLost",
             "its volume or a snapshot has blocks that are corrupt on every replica: reads of them fail",
         ),
-        "degraded" => Finding::new(
+        Some(VolumeHealth::Degraded) => Finding::new(
             "Healthy",
             State::Bad,
             "VolumesDegraded",
@@ -134,11 +135,11 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
 
 fn state(volume: &Volume, replica: &Replica) -> &'static str {
     let Some(status) = &replica.status else { return "silent" };
-    match status.role.as_str() {
+    match MemberRole::parse(&status.role) {
         _ if volume.departing_replica_ids.contains(&replica.replica_id) => "leaving",
-        "removed" => "leaving",
-        "damaged" => "damaged",
-        "leader" | "follower" | "candidate" if status.catch_up.is_none() => "voting",
+        Some(MemberRole::Removed) => "leaving",
+        Some(MemberRole::Damaged) => "damaged",
+        Some(role) if role.is_voter() && status.catch_up.is_none() => "voting",
         _ => "catching up",
     }
 }

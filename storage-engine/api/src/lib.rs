@@ -25,5 +25,6 @@ pub mod reserved;
 pub mod spec;
 #[cfg(feature = "grpc")]
 pub mod state;
+pub mod status;
 pub mod units;
 pub mod volume_device;

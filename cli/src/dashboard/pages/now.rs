@@ -1,6 +1,7 @@
 //! The overview page: the cluster's health, and the remedy for each problem.
 
 use cairn_api::control::Load;
+use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
@@ -59,9 +60,10 @@ fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
 
 fn tiles(scene: &Scene<'_>) -> Markup {
     let volumes: &[VolumeView] = &scene.look.cluster.volumes;
-    let states: Vec<Markup> = ["unavailable", "degraded", "creating", "deleting", "healthy"]
+    let states: Vec<Markup> = VolumeHealth::ALL
         .iter()
-        .map(|health| (volumes.iter().filter(|volume| volume.health == *health).count(), health))
+        .map(|health| health.name())
+        .map(|health| (volumes.iter().filter(|volume| volume.health == health).count(), health))
         .filter(|(found, _)| *found > 0)
         .map(|(found, health)| badge(health_tone(health), &format!("{} {health}", number(found))))
         .collect();

@@ -2,6 +2,7 @@
 
 use cairn_api::control::DiskCondition;
 use cairn_api::control::Load;
+use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use cairn_client::problems::Severity;
 use maud::{Markup, html};
@@ -82,7 +83,7 @@ pub(super) fn badge(tone: &str, word: &str) -> Markup {
 /// Degraded volumes are red everywhere, although their alert is only a warning.
 pub(super) fn problem_tone(id: &str, severity: Severity) -> &'static str {
     if id == "VolumesDegraded" {
-        health_tone("degraded")
+        health_tone(VolumeHealth::Degraded.name())
     } else {
         severity.word()
     }
@@ -103,10 +104,10 @@ pub(super) fn severity(id: &str, severity: Severity) -> Markup {
 }
 
 pub(super) fn health_tone(health: &str) -> &'static str {
-    match health {
-        "healthy" => "good",
-        "degraded" => "critical",
-        "unavailable" => "critical solid",
+    match VolumeHealth::parse(health) {
+        Some(VolumeHealth::Healthy) => "good",
+        Some(VolumeHealth::Degraded) => "critical",
+        Some(VolumeHealth::Unavailable) => "critical solid",
         _ => "notice",
     }
 }

@@ -1,5 +1,6 @@
 //! One kind of problem: where the cluster has it, and its runbook.
 
+use cairn_api::status::VolumeHealth;
 use cairn_client::problems;
 use maud::{Markup, html};
 
@@ -21,8 +22,14 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         .collect();
     let (shown, more): (&[&ProblemView], Markup) = scene.page_of(&found, LENGTH, "problem", &[("id", &runbook.id)]);
     let next: (String, &str) = match runbook.id.as_str() {
-        "VolumesUnavailable" => (link("volumes", &[("health", "unavailable")]), "Show these volumes"),
-        "VolumesDegraded" => (link("volumes", &[("health", "degraded")]), "Show these volumes"),
+        "VolumesUnavailable" => (
+            link("volumes", &[("health", VolumeHealth::Unavailable.name())]),
+            "Show these volumes",
+        ),
+        "VolumesDegraded" => (
+            link("volumes", &[("health", VolumeHealth::Degraded.name())]),
+            "Show these volumes",
+        ),
         "DiskNearlyFull" | "DiskFullSoon" | "NoRoomForReplica" | "PoolFull" => {
             ("space".to_owned(), "Show what takes the space")
         }

@@ -1,6 +1,7 @@
 //! Diagnoses why a volume is slow: the possible causes, likeliest first, each with a command that helps or explains.
 
 use cairn_api::control::Load;
+use cairn_api::status::VolumeHealth;
 
 use super::Scene;
 use super::parts::{latency, mean};
@@ -25,7 +26,7 @@ fn standstill(volume: &VolumeView) -> Cause {
 pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec<Cause> {
     let (mut causes, name): (Vec<Cause>, &str) = (Vec::new(), volume.word());
     let explain = || format!("cairn volume explain {name}");
-    if volume.health == "unavailable" {
+    if volume.health == VolumeHealth::Unavailable {
         return vec![standstill(volume)];
     }
     let share: f64 = mean(load.throttled_seconds, load.read_seconds + load.write_seconds)
@@ -64,7 +65,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
             explain(),
         ));
     }
-    if volume.health == "degraded" {
+    if volume.health == VolumeHealth::Degraded {
         causes.push((
             "A replica is offline or behind, so each write waits for the slowest of the others.".to_owned(),
             explain(),

@@ -6,6 +6,7 @@ use cairn_api::client::STANDBY;
 use cairn_api::control::{
     EngineActivity, GetActivityRequest, GetVolumeRequest, ListSnapshotsRequest, Load, RecoveryPoint, Snapshot,
 };
+use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use cairn_backup::time_text;
 use maud::{Markup, html};
@@ -45,7 +46,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         p .lead { (summary(volume)) }
         @if let Some(lost) = &volume.lost { (losses(scene, lost)) }
         @if !causes.is_empty() {
-            section class={ "card " (if volume.health == "unavailable" { "critical" } else { "warning" }) } {
+            section class={ "card " (if volume.health == VolumeHealth::Unavailable { "critical" } else { "warning" }) } {
                 h2 { "Performance bottlenecks" }
                 @for (sentence, command) in &causes { p { b { (sentence) } } (scene.command(command)) }
             }

@@ -3,6 +3,7 @@
 
 use cairn_api::client::STANDBY;
 use cairn_api::control::Load;
+use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
@@ -11,7 +12,6 @@ use super::{Page, Scene};
 use crate::views::VolumeView;
 
 const LENGTH: usize = 50;
-const HEALTHS: [&str; 5] = ["unavailable", "degraded", "creating", "deleting", "healthy"];
 
 type Row<'a> = (&'a VolumeView, Option<&'a Load>);
 /// What a list may be sorted by, the largest first.
@@ -59,7 +59,9 @@ fn select<'a>(scene: &'a Scene<'_>) -> Vec<Row<'a>> {
             rows.sort_by(|one, other| key(other).unwrap_or(-1.0).total_cmp(&key(one).unwrap_or(-1.0)));
         }
         ("name", _) => {}
-        _ => rows.sort_by_cached_key(|(volume, _)| HEALTHS.iter().position(|health| volume.health == *health)),
+        _ => {
+            rows.sort_by_cached_key(|(volume, _)| VolumeHealth::ALL.iter().position(|health| volume.health == *health));
+        }
     }
     rows
 }
@@ -96,7 +98,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             input type="search" name="q" value=(text) placeholder="PVC, volume or node" aria-label="PVC, volume or node";
             select name="health" aria-label="Health" {
                 option value="" { "any health" }
-                @for health in HEALTHS { option selected[health == wanted] { (health) } }
+                @for health in VolumeHealth::ALL { option selected[health.name() == wanted] { (health.name()) } }
             }
             input type="hidden" name="sort" value=(sort);
             button { "Filter" }

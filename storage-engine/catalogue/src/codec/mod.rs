@@ -117,7 +117,19 @@ fn step(code: u32) -> Result<MoveStep, CodecError> {
 }
 
 fn fate(code: u32) -> Result<Fate, CodecError> {
-    Fate::from_code(code).ok_or(CodecError::Field("fate"))
+    Fate::ALL
+        .iter()
+        .copied()
+        .find(|fate| fate_to_wire(*fate) == code)
+        .ok_or(CodecError::Field("fate"))
+}
+
+const fn fate_to_wire(fate: Fate) -> u32 {
+    match fate {
+        Fate::Lost => 1,
+        Fate::Removed => 2,
+        Fate::Retired => 3,
+    }
 }
 
 fn members_to_wire(members: &[Member]) -> Vec<wire::MetaMember> {

@@ -3,7 +3,9 @@
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 
 use super::wire::placement::Kind;
-use super::{CodecError, collect, disk_id, fate, node_id, place_from_wire, place_to_wire, set_to_wire, wire};
+use super::{
+    CodecError, collect, disk_id, fate, fate_to_wire, node_id, place_from_wire, place_to_wire, set_to_wire, wire,
+};
 use crate::command::PlacementCommand;
 
 pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
@@ -47,7 +49,7 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
         }),
         PlacementCommand::SetFate { node, fate } => Kind::SetFate(wire::SetFate {
             node: node.to_bytes().to_vec(),
-            fate: fate.code(),
+            fate: fate_to_wire(fate),
         }),
         PlacementCommand::EmptyDisk(disk) => Kind::EmptyDisk(named(disk)),
         PlacementCommand::CancelEmptying(disk) => Kind::CancelEmptying(named(disk)),

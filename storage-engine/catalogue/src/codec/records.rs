@@ -7,8 +7,9 @@ use prost::Message;
 
 use super::maintenance::{domain_from_wire, domain_to_wire, policy_from_wire, policy_to_wire};
 use super::{
-    CodecError, cluster_id, collect, disk_id, fate, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
-    member_from_wire, member_to_wire, members_from_wire, members_to_wire, node_id, snapshots, step, wire,
+    CodecError, cluster_id, collect, disk_id, fate, fate_to_wire, key_from_wire, key_to_wire, limits_from_wire,
+    limits_to_wire, member_from_wire, member_to_wire, members_from_wire, members_to_wire, node_id, snapshots, step,
+    wire,
 };
 use crate::catalogue::Catalogue;
 use crate::former::FormerNode;
@@ -236,7 +237,7 @@ fn former_to_wire(former: &FormerNode) -> wire::FormerNode {
     wire::FormerNode {
         node: former.id.to_bytes().to_vec(),
         name: former.name.clone(),
-        fate: former.fate.code(),
+        fate: fate_to_wire(former.fate),
         disks: former.disks.iter().map(disk).collect(),
         retired_by: former.retired_by.clone(),
     }

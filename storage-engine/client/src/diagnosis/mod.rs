@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control::{Tenant, Volume};
 use cairn_api::quota::amount;
+use cairn_api::status::VolumeHealth;
 pub use found::Problem;
 use found::{Found, argument};
 pub use nodes::full_in_s;
@@ -25,7 +26,7 @@ use crate::reports::has_lost_lease;
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let mut found: Found = Found::default();
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
-    let unavailable = with(|volume| volume.health == "unavailable");
+    let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable);
     found.add_volumes("VolumesUnavailable", ["is unavailable", "are unavailable"], unavailable);
     losses(&mut found, seen);
     if seen.cluster.meta_leader.is_empty() {
@@ -38,7 +39,7 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     salvages(&mut found, seen);
     nodes::lost(&mut found, &seen.cluster);
     seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));
-    let degraded = with(|volume| volume.health == "degraded");
+    let degraded = with(|volume| volume.health == VolumeHealth::Degraded);
     found.add_volumes("VolumesDegraded", ["is degraded", "are degraded"], degraded);
     if let Some(first) = seen.health.waiting.first() {
         let sentence: String = format!("Replicas cannot be placed as required: {}", first.text);

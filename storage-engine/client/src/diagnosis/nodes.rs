@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::control::{
     ClusterStatus, Disk, DiskActivity, DiskCondition, EngineActivity, NodeHealth, NodeSpec, NodeStatus,
 };
+use cairn_api::status::Fate;
 use cairn_api::units::ByteSize;
 
 use super::found::Found;
@@ -50,7 +51,7 @@ pub(super) fn present(found: &mut Found, seen: &Observation) {
 pub(super) fn lost(found: &mut Found, cluster: &ClusterStatus) {
     let present = cluster.nodes.iter().filter(|node| node.reachable || !node.gone);
     let present: BTreeSet<&String> = present.flat_map(|node| &node.spec).map(|spec| &spec.name).collect();
-    let lost = cluster.former_nodes.iter().filter(|former| former.fate == "lost");
+    let lost = cluster.former_nodes.iter().filter(|former| former.fate == Fate::Lost);
     for name in BTreeSet::from_iter(lost.map(|former| &former.name)).difference(&present) {
         let sentence: String = format!("Node {name} stopped answering, and was declared lost");
         found.add("NodeLost", sentence, &[("NODE", name)]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, NodeId, ReplicaId};
+use cairn_api::status::VolumeHealth;
 use cairn_catalogue::observation::{Observation, ReplicaReport};
 use cairn_catalogue::{Catalogue, VolumeKey, VolumeRecord};
 use tonic::Status;
@@ -74,7 +75,7 @@ pub(crate) async fn watch(
         reply
             .volumes
             .iter()
-            .filter(|volume| volume.health != "healthy")
+            .filter(|volume| volume.health != VolumeHealth::Healthy)
             .map(|volume| GroupId(volume.volume_id)),
     );
     Ok(reply)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
+use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::Terms;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
@@ -18,9 +19,6 @@ use cairn_core::map::SnapshotSpace;
 use tonic::Status;
 
 use crate::config::address;
-
-/// The role of a replica that was made once and is gone from its disk.
-pub const ROLE_DAMAGED: &str = "damaged";
 
 /// An id in its text form, refused by the name of its field.
 pub fn parse_id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, Status> {
@@ -135,9 +133,9 @@ pub(crate) fn obstacles(findings: &Findings) -> api::ReplicaIds {
 /// A volume as the catalogue has it; the live fields are left empty.
 pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
     let (state, health) = match volume.phase() {
-        VolumePhase::Creating if !volume.has_majority() => (api::VolumeState::Creating, "creating"),
-        VolumePhase::Creating | VolumePhase::Ready => (api::VolumeState::Ready, "unavailable"),
-        VolumePhase::Deleting => (api::VolumeState::Deleting, "deleting"),
+        VolumePhase::Creating if !volume.has_majority() => (api::VolumeState::Creating, VolumeHealth::Creating),
+        VolumePhase::Creating | VolumePhase::Ready => (api::VolumeState::Ready, VolumeHealth::Unavailable),
+        VolumePhase::Deleting => (api::VolumeState::Deleting, VolumeHealth::Deleting),
     };
     api::Volume {
         name: volume.name.clone(),
@@ -162,7 +160,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .map(|member| member.replica.get())
             .collect(),
         replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
-        health: health.to_owned(),
+        health: health.name().to_owned(),
         limits: Some(limits_message(&volume.limits)),
         encryption: volume.encryption.as_ref().map(encryption),
         origin: volume.origin.as_ref().map(|origin| api::VolumeOrigin {
@@ -324,21 +322,21 @@ pub(crate) fn former_nodes(catalogue: &Catalogue) -> Vec<api::FormerNode> {
 }
 
 /// What a replica is in its group, on its own word.
-fn role(status: &GroupStatus) -> &'static str {
+fn role(status: &GroupStatus) -> MemberRole {
     let members = &status.membership;
     if members.is_voter(status.replica) {
         return match status.role {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Candidate => "candidate",
+            Role::Leader => MemberRole::Leader,
+            Role::Follower => MemberRole::Follower,
+            Role::Candidate => MemberRole::Candidate,
         };
     }
     if members.member(status.replica).is_some() {
-        "learner"
+        MemberRole::Learner
     } else if members.was_removed(status.replica) {
-        "removed"
+        MemberRole::Removed
     } else {
-        "joining"
+        MemberRole::Joining
     }
 }
 
@@ -357,7 +355,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
     let bytes = |blocks: u64| blocks.saturating_mul(cairn_api::units::BLOCK_BYTES);
     let report: ReplicaReport = ReplicaReport::of(status);
     api::ReplicaStatus {
-        role: role(status).to_owned(),
+        role: role(status).name().to_owned(),
         term: status.term.get(),
         committed: status.committed.get(),
         applied: status.applied.get(),
@@ -418,10 +416,10 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         )
     };
     ReplicaReport {
-        role: match status.role.as_str() {
-            "leader" => ReplicaRole::Leader(status.term),
-            "follower" | "candidate" => ReplicaRole::Voter,
-            "removed" | ROLE_DAMAGED => ReplicaRole::Void,
+        role: match MemberRole::parse(&status.role) {
+            Some(MemberRole::Leader) => ReplicaRole::Leader(status.term),
+            Some(MemberRole::Follower | MemberRole::Candidate) => ReplicaRole::Voter,
+            Some(MemberRole::Removed | MemberRole::Damaged) => ReplicaRole::Void,
             _ => ReplicaRole::Learner,
         },
         stored_bytes: status.allocated_bytes + status.snapshot_bytes,

@@ -7,13 +7,14 @@ use std::time::Duration;
 use cairn_api::client::{STANDBY, is_standby};
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::ReplicaReport;
 use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
 
-use super::convert::{self, ROLE_DAMAGED};
+use super::convert;
 use super::lost;
 use crate::disks::DiskSet;
 use crate::disks::{AskError, ask};
@@ -212,7 +213,7 @@ async fn snapshot_space(disks: &DiskSet, replica: &api::LocalReplica) -> Vec<api
     let has_any: bool = replica
         .status
         .as_ref()
-        .is_some_and(|status| status.role == "leader" && (status.snapshots > 0 || status.snapshot_bytes > 0));
+        .is_some_and(|status| status.role == MemberRole::Leader && (status.snapshots > 0 || status.snapshot_bytes > 0));
     let thread = replica.disk_id.parse().ok().and_then(|disk| disks.thread_of(disk));
     let Some(thread) = thread.filter(|_| has_any) else {
         return Vec::new();
@@ -253,7 +254,7 @@ fn damaged(
             replica_id: replica.id.get(),
             disk_id: replica.disk.to_string(),
             status: Some(api::ReplicaStatus {
-                role: ROLE_DAMAGED.to_owned(),
+                role: MemberRole::Damaged.name().to_owned(),
                 ..api::ReplicaStatus::default()
             }),
         })
@@ -460,7 +461,7 @@ pub fn leader_of<'a>(volume: &VolumeRecord, survey: &'a Survey) -> Option<(Membe
     volume
         .members_and_coming()
         .filter_map(|member| Some((member, survey.replicas.get(&member.replica)?)))
-        .filter(|(_, status)| status.role == "leader")
+        .filter(|(_, status)| status.role == MemberRole::Leader)
         .max_by_key(|(_, status)| status.term)
 }
 
@@ -516,9 +517,10 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         message.health = leader
             .filter(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder))
             .filter(|_| !volume.origin.as_ref().is_some_and(CloneOrigin::lacks_base))
-            .map_or("unavailable", |(_, status)| {
+            .map_or(VolumeHealth::Unavailable, |(_, status)| {
                 health_under(status, &message, volume.policy.replicas.unwrap_or(0))
             })
+            .name()
             .to_owned();
     }
     message
@@ -526,7 +528,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
 
 /// The health of a volume whose leader serves. A replica that catches up from the log is not up to date, but is part of a quorum
 /// if it is about to be.
-fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_wanted: u32) -> &'static str {
+fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_wanted: u32) -> VolumeHealth {
     let leader: ReplicaReport = convert::replica_report(leader);
     let (mut all, mut serving, mut up_to_date): (u32, u32, u32) = (0, 0, 0);
     for replica in volume
@@ -542,16 +544,17 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
             .trouble(ReplicaId(replica.replica_id), Some(&leader))
             .is_none();
         // One that is cut off from the replication network answers here, and keeps campaigning.
-        let takes_entries: bool = status.role != "candidate" && status.lacking_bytes == 0 && status.catch_up.is_none();
+        let takes_entries: bool =
+            status.role != MemberRole::Candidate && status.lacking_bytes == 0 && status.catch_up.is_none();
         up_to_date += u32::from(is_current);
         serving += u32::from(is_current || (takes_entries && !leader.finds_far_behind(ReplicaId(replica.replica_id))));
     }
     if up_to_date == all && all >= replicas_wanted {
-        "healthy"
+        VolumeHealth::Healthy
     } else if serving * 2 > all {
-        "degraded"
+        VolumeHealth::Degraded
     } else {
-        "unavailable"
+        VolumeHealth::Unavailable
     }
 }
 
@@ -589,7 +592,9 @@ fn holder_name(catalogue: &Catalogue, survey: &Survey, holder: &str) -> String {
 }
 
 fn is_alive(status: Option<&api::ReplicaStatus>) -> bool {
-    status.is_some_and(|status| ![ROLE_DAMAGED, "removed"].contains(&status.role.as_str()) && !status.disk_unresponsive)
+    status.is_some_and(|status| {
+        !MemberRole::parse(&status.role).is_some_and(MemberRole::is_defunct) && !status.disk_unresponsive
+    })
 }
 
 #[cfg(test)]
@@ -689,7 +694,7 @@ mod tests {
                 lagging_replica_ids,
                 ..status("leader", 2)
             };
-            assert_eq!(health_under(&leader, &volume, 3), expected);
+            assert_eq!(health_under(&leader, &volume, 3).name(), expected);
         }
         for (log_bytes, expected) in [(20 << 20, "degraded"), (300 << 20, "unavailable")] {
             let backlog = |replica_id: u64| api::Backlog {
@@ -702,7 +707,7 @@ mod tests {
                 backlogs: [2, 3].map(backlog).into(),
                 ..status("leader", 2)
             };
-            assert_eq!(health_under(&leader, &volume, 3), expected);
+            assert_eq!(health_under(&leader, &volume, 3).name(), expected);
         }
     }
 }
