@@ -18,6 +18,7 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
         from_node: args.from.clone().unwrap_or_default(),
         to_node: args.to.clone().unwrap_or_default(),
         cancel: args.cancel,
+        ..Default::default()
     };
     let doing = format!("cannot move volume '{name}'");
     let accepted = context

@@ -15,6 +15,7 @@ pub(crate) async fn set(context: &Context, args: &ReplicasArgs) -> Result<(), Cl
     let request = control::SetReplicasRequest {
         name: name.clone(),
         replicas: args.count,
+        ..Default::default()
     };
     let mut volume = context
         .engines

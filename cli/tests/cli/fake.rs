@@ -652,6 +652,10 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn leave_copy(&self, _: Request<LeaveCopyRequest>) -> Answer<LeaveCopyReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn report_backups(&self, _: Request<ReportBackupsRequest>) -> Answer<ReportBackupsReply> {
         Err(Status::unimplemented(""))
     }

@@ -19,6 +19,7 @@ impl ControllerService {
             let request = api::SetReplicasRequest {
                 name: there.name.clone(),
                 replicas,
+                ..Default::default()
             };
             let set = |mut client: Client, request| async move { client.set_replicas(request).await };
             self.engines.call(request, set).await
@@ -46,6 +47,24 @@ impl ControllerService {
             Some(replicas) => count(replicas).await.map(drop),
             None => Ok(()),
         }
+    }
+
+    async fn has_space(&self, volume: &api::Volume, pool: &str, replicas: u32) -> Result<bool, Status> {
+        let request: api::ListPoolsRequest = api::ListPoolsRequest {
+            replicas,
+            near: String::new(),
+        };
+        let list = |mut client: Client, request| async move { client.list_pools(request).await };
+        let pools: Vec<api::Pool> = self.engines.call(request, list).await?.pools;
+        let used = volume
+            .replicas
+            .iter()
+            .flat_map(|own| &own.status)
+            .map(|own| own.allocated_bytes + own.snapshot_bytes);
+        let bytes: u64 = used.max().unwrap_or(0);
+        Ok(pools
+            .iter()
+            .any(|own| own.name == pool && own.largest_volume_bytes > bytes))
     }
 
     async fn move_to(&self, volume: &api::Volume, pool: &str) -> Result<(), Status> {

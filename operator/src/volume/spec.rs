@@ -66,7 +66,11 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
         wanted => wanted != *replicas,
     };
     if let Some(replicas) = spec.replicas.filter(differs) {
-        changes.push(Change::Replicas(SetReplicasRequest { name: name(), replicas }));
+        changes.push(Change::Replicas(SetReplicasRequest {
+            name: name(),
+            replicas,
+            ..Default::default()
+        }));
     }
     if let Some(pool) = spec
         .pool

@@ -43,6 +43,8 @@ pub enum Feature {
     DeviceForwarding,
     /// Kept snapshots of workers, a copy's rewrite of a volume, the epoch of a revert, and the provenance of a volume that has slept.
     History,
+    /// The calls `LeaveCopy` and `ReportProblems`.
+    WorkerCalls,
 }
 
 impl Feature {
@@ -65,7 +67,7 @@ impl Feature {
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
-            Self::History => 12,
+            Self::History | Self::WorkerCalls => 12,
         }
     }
 }

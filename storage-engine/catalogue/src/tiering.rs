@@ -65,6 +65,12 @@ pub fn parse_backup_name(catalogue: &Catalogue, name: &str) -> Option<(GroupId, 
     parse_asleep(name).filter(|_| name.starts_with(&prefix(catalogue)))
 }
 
+/// Whether a volume sleeps, and can wake on other disks. A salvaged catalogue may have lost the record of its waking.
+pub fn needs_no_replica(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
+    let backup: Option<(&str, &str)> = volume.origin.as_ref().and_then(|origin| origin.name.split_once('@'));
+    volume.policy.tier.is_asleep && backup.is_some_and(|(_, name)| parse_backup_name(catalogue, name).is_some())
+}
+
 /// `TARGET/VOLUME@NAME` and `NAME` of each such backup that a volume still reads from, also one in the bin.
 pub fn needed(catalogue: &Catalogue) -> impl Iterator<Item = (&str, &str)> {
     let origins = catalogue

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::wait;
+use cairn_tests::{ClusterOptions, wait};
 
 use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{MIB, add_vault, alone, cairn, noisy, refused, typed};
@@ -84,5 +84,39 @@ fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
             2,
             &["reserved"],
         )
+    })
+}
+
+#[test]
+fn an_undeleted_primary_with_a_lease_waits_for_its_worker_unless_it_has_left() -> Result<()> {
+    with_sites(&alone(), |[east, _], _| {
+        east.ok("set s3/shop --fence-after 1h")?;
+        typed(east.cluster, "volume delete wal")?;
+        typed(east.cluster, "volume undelete wal")?;
+        ensure!(east.cluster.volume("wal")?["attached_to"] == "standby.cairn.storage");
+        east.round()?;
+        east.load(1)?.stop();
+        typed(east.cluster, "volume delete wal --force")?;
+        east.ok("set s3/shop data")?;
+        typed(east.cluster, "volume undelete wal")?;
+        ensure!(east.cluster.volume("wal")?["replication"].is_null());
+        east.load(1)?.stop();
+        Ok(())
+    })
+}
+
+#[test]
+fn no_quota_keeps_a_standby_from_following_the_replica_count() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |[east, west], _| {
+        typed(east.cluster, "volume create x --size 8MiB --replicas 1 --tenant shop")?;
+        typed(west.cluster, "tenant set shop --capacity 8MiB")?;
+        east.ok("set s3/shop x")?;
+        east.round().and_then(|_| west.round())?;
+        typed(east.cluster, "volume replicas x --count 3")?;
+        east.round().and_then(|_| west.round())?;
+        wait::until("the standby has three replicas", TIMEOUT, || {
+            ensure!(west.cluster.volume("x")?["replicas"][2].is_object());
+            Ok(())
+        })
     })
 }

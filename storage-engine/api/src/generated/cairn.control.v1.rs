@@ -1261,6 +1261,8 @@ pub struct SetReplicasRequest {
     /// New replica count: 1, 3 or 5.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
+    #[prost(enumeration = "Actor", tag = "3")]
+    pub actor: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2160,6 +2162,8 @@ pub struct MoveVolumeRequest {
     /// Cancels a running replica move, pool move or replica count increase.
     #[prost(bool, tag = "5")]
     pub cancel: bool,
+    #[prost(enumeration = "Actor", tag = "6")]
+    pub actor: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2870,6 +2874,18 @@ pub struct ReportBackupsRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBackupsReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveCopyRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The value of the volumes' label `cairn.storage/copy`.
+    #[prost(string, tag = "2")]
+    pub copy: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveCopyReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetUsageRequest {
@@ -5633,6 +5649,29 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportBackups"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes the deleted volumes of a name out of a copy, so that they are undeleted as ordinary volumes. Called by
+        /// workers. Idempotent.
+        pub async fn leave_copy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeaveCopyRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/LeaveCopy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "LeaveCopy"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns one page of a month's metered usage.
         pub async fn get_usage(
             &mut self,
@@ -6388,6 +6427,12 @@ pub mod control_server {
             tonic::Response<super::ReportBackupsReply>,
             tonic::Status,
         >;
+        /// Takes the deleted volumes of a name out of a copy, so that they are undeleted as ordinary volumes. Called by
+        /// workers. Idempotent.
+        async fn leave_copy(
+            &self,
+            request: tonic::Request<super::LeaveCopyRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status>;
         /// Returns one page of a month's metered usage.
         async fn get_usage(
             &self,
@@ -10317,6 +10362,49 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportBackupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/LeaveCopy" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeaveCopySvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::LeaveCopyRequest>
+                    for LeaveCopySvc<T> {
+                        type Response = super::LeaveCopyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeaveCopyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::leave_copy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeaveCopySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

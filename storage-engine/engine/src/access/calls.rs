@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 91] = [
+pub(crate) const CALLS: [(&str, Nature); 92] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -62,6 +62,7 @@ pub(crate) const CALLS: [(&str, Nature); 91] = [
     ("InitCluster", Changes(&[Operator])),
     ("JoinCluster", Changes(&[Operator])),
     ("KeepPoint", Changes(&[Operator])),
+    ("LeaveCopy", Changes(&[CsiController])),
     ("LimitVolume", Changes(&[Operator, CsiController])),
     ("ListBin", Reads),
     ("ListChanges", Reads),

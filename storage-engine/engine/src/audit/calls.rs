@@ -38,6 +38,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "MoveVolume" => told::<api::MoveVolumeRequest>(message),
         "ProtectVolume" => told::<api::ProtectVolumeRequest>(message),
         "ReportBackups" => told::<api::ReportBackupsRequest>(message),
+        "LeaveCopy" => told::<api::LeaveCopyRequest>(message),
         "SetQuota" => told::<api::SetQuotaRequest>(message),
         "SetRebuilds" => told::<api::SetRebuildsRequest>(message),
         "SetTerms" => told::<api::SetTermsRequest>(message),

@@ -3,18 +3,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
-use cairn_api::labels::COPY;
+use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Content, Operation};
-use cairn_catalogue::{Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeRecord, decide};
+use cairn_catalogue::{
+    Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeKey, VolumeRecord, decide,
+};
 use cairn_client::copies;
+use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
-use super::{settings, sharing, update};
+use super::{attach, settings, sharing, update};
 use crate::clock::now_unix_s;
 use crate::peers::purge::{entry, item};
 use crate::peers::survey::Survey;
@@ -96,27 +100,41 @@ pub(super) async fn undelete(
     }
     let item: Item = item(request.volume_id, request.snapshot_id);
     let command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
-    // A copy knows its members by name, and would take a renamed one for another member.
-    if let Some(volume) = found
-        && item.snapshot.is_none()
-        && volume.name != request.name
+    if let Some(volume) = found.filter(|own| own.binned.is_some() && item.snapshot.is_none())
         && let Some(copy) = volume.policy.labels.get(COPY)
     {
         decide(&catalogue, &command).map_err(route::refuse)?;
-        let change: VolumeSpec = VolumeSpec {
-            labels: copies::leaving(copy),
-            ..VolumeSpec::default()
-        };
-        update::commit(
-            engine,
-            &Update::new(volume.group, &volume.policy.terms, &change),
-            api::Actor::Cairn,
-        )
-        .await?;
+        if volume.name != request.name {
+            // A copy knows its members by name, and would take a renamed one for another member.
+            dismiss(engine, volume, copy).await?;
+        } else if volume.policy.labels.contains_key(COPY_LEASE) {
+            // Undeleting drops the lease, and the other cluster may have been promoted. A primary's worker lifts this fence.
+            attach::hand(engine, volume, AttachmentChange::take(ClientId::EXPIRED_LEASE, true)).await?;
+        }
     }
     engine.meta.execute(&command).await?;
     engine.signals.wake();
     Ok(api::UndeleteReply {})
+}
+
+/// On the meta leader.
+pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) -> Result<api::LeaveCopyReply, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let named = catalogue.volumes.with(VolumeKey::Named(request.name.as_str().into()));
+    let is_member = |own: &&VolumeRecord| own.binned.is_some() && own.policy.labels.get(COPY) == Some(&request.copy);
+    for volume in Vec::from_iter(named.filter(is_member)) {
+        dismiss(engine, volume, &request.copy).await?;
+    }
+    Ok(api::LeaveCopyReply {})
+}
+
+async fn dismiss(engine: &Engine, volume: &VolumeRecord, copy: &str) -> Result<(), Status> {
+    let change: VolumeSpec = VolumeSpec {
+        labels: copies::leaving(copy),
+        ..VolumeSpec::default()
+    };
+    let update: Update = Update::new(volume.group, &volume.policy.terms, &change);
+    update::commit(engine, &update, api::Actor::Cairn).await
 }
 
 /// On the meta leader.

@@ -609,6 +609,12 @@ impl Control for ControlService {
         ))
     }
 
+    async fn leave_copy(&self, request: Request<api::LeaveCopyRequest>) -> Reply<api::LeaveCopyReply> {
+        on_leader!(&self.engine, request, leave_copy, |engine, request| {
+            bin::leave_copy(&engine, request)
+        })
+    }
+
     async fn report_backups(&self, request: Request<api::ReportBackupsRequest>) -> Reply<api::ReportBackupsReply> {
         on_leader!(&self.engine, request, report_backups, |engine, request| {
             usage::report_backups(&engine, request)

@@ -13,7 +13,7 @@ use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{replicas, settings};
+use super::{exempt, replicas, settings};
 use crate::meta::group::MetaError;
 use crate::peers::{feature_gates, lookup, pools, volume_state};
 use crate::state::Engine;
@@ -30,7 +30,7 @@ pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest)
         asked.cancel,
     ) {
         ("", "", "", true) => cancel(engine, &catalogue, &group).await?,
-        (pool, "", "", false) if !pool.is_empty() => to_pool(engine, &catalogue, &group, pool).await?,
+        (pool, "", "", false) if !pool.is_empty() => to_pool(engine, &catalogue, &group, pool, asked.actor()).await?,
         ("", from, to, false) if !from.is_empty() => to_node(engine, &catalogue, &group, from, to).await?,
         _ => {
             return Err(Status::invalid_argument(
@@ -41,7 +41,13 @@ pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest)
     settings::present(engine, group.id).await
 }
 
-async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>, pool: &str) -> Result<(), Status> {
+async fn to_pool(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    group: &Group<'_>,
+    pool: &str,
+    actor: api::Actor,
+) -> Result<(), Status> {
     let policy = group.volume.map(|volume| volume.policy.clone()).unwrap_or_default();
     let is_there = group
         .all()
@@ -68,15 +74,16 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
     if let Some(volume) = unrecorded.filter(|_| feature_gates::are_known(engine, catalogue, Feature::Placement)) {
         engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
     }
-    set_policy(
-        engine,
-        group.id,
-        PolicyChange {
-            pool: Some(pool.to_owned()),
-            ..PolicyChange::default()
-        },
-    )
-    .await
+    let change: PolicyChange = PolicyChange {
+        pool: Some(pool.to_owned()),
+        ..PolicyChange::default()
+    };
+    let command: Command = MaintenanceCommand::SetPolicy {
+        group: group.id,
+        change,
+    }
+    .into();
+    Ok(exempt::execute(engine, &command, actor).await.map(drop)?)
 }
 
 async fn to_node(

@@ -10,7 +10,7 @@ use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
 use cairn_api::reason::Reason;
 use cairn_catalogue::names::some_of;
-use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord};
+use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord, tiering};
 use cairn_client::regions;
 use tonic::Status;
 
@@ -101,7 +101,11 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
         // A deleted volume counts only for its snapshots. The clones that read from it are on the same disks, and need no quorum of it.
         .filter(|group| group.volume.is_some_and(|volume| !volume.hidden) || catalogue.has_visible_snapshots(group.id))
         // A backup has all of a sleeping volume, and it wakes on other nodes.
-        .filter(|group| group.volume.is_some_and(|volume| !volume.policy.tier.is_asleep))
+        .filter(|group| {
+            group
+                .volume
+                .is_some_and(|volume| !tiering::needs_no_replica(catalogue, volume))
+        })
         .filter_map(finding)
         .collect()
 }

@@ -15,7 +15,7 @@ use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord}
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{overcommit, settings};
+use super::{exempt, overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{feature_gates, lookup, pools, survey, volume_state};
@@ -34,7 +34,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
         if wanted == group.members.len() && group.changes.moves.iter().any(|own| group.is_addition(own)) {
             cancel_additions(engine, &group, wanted).await?;
         } else {
-            change(engine, &request.name, wanted).await?;
+            change(engine, &request.name, wanted, request.actor()).await?;
         }
         engine.signals.wake();
         tracing::info!(
@@ -72,7 +72,7 @@ pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: 
     Ok(())
 }
 
-async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), Status> {
+async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Actor) -> Result<(), Status> {
     let turn: Turn<'_> = turn(engine).await?;
     let (catalogue, seen) = (&*turn.catalogue, &turn.seen);
     let (volume, group): (&VolumeRecord, Group<'_>) =
@@ -124,7 +124,7 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
             going,
         }
     };
-    engine.meta.execute(&command).await?;
+    exempt::execute(engine, &command, actor).await?;
     Ok(())
 }
 

@@ -261,12 +261,11 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
         &volume.policy,
         volume.origin.as_ref().ok_or_else(|| stuck("no backup"))?,
     );
-    // A salvaged catalogue may have lost the record of its waking.
-    origin
-        .name
-        .split_once('@')
-        .and_then(|(_, name)| tiering::parse_backup_name(&turn.catalogue, name))
-        .ok_or_else(|| stuck("it fell asleep before a salvage of the meta group"))?;
+    if !tiering::needs_no_replica(&turn.catalogue, volume) {
+        return Err(stuck(
+            "it fell asleep before a salvage of the meta group, so it needs `cairn volume salvage`",
+        ));
+    }
     let wish: PlacementRequest<'_> = PlacementRequest {
         zones: &policy.terms.zones,
         is_strict: policy.is_strict,

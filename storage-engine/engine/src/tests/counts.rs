@@ -21,7 +21,11 @@ impl Bench {
 
     async fn set_replicas(&self, by: usize, name: &str, replicas: u32) -> Result<api::Volume, Status> {
         let name = name.to_owned();
-        let request = api::SetReplicasRequest { name, replicas };
+        let request = api::SetReplicasRequest {
+            name,
+            replicas,
+            ..Default::default()
+        };
         self.client(by).set_replicas(request).await.map(Response::into_inner)
     }
 

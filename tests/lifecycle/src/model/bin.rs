@@ -1,6 +1,6 @@
 //! Deleted volumes. One may be in the bin, have snapshots there, or have snapshots that are still visible and keep its name in use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::require;
 use super::{Cluster, Content, Holder, Role, Volume};
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     pub(super) fn undelete(&mut self, step: &Step, choice: usize) -> Option<()> {
-        let (index, _): (usize, &Volume) = self.binned(step.volume).nth_back(choice)?;
+        let (index, _): (usize, &Volume) = self.binned(step.volume).next_back()?;
         let Deleted { name, mut volume, .. } = self.deleted.remove(index);
         let along = volume.binned_snapshots.extract_if(.., |own| own.follows_volume);
         volume.snapshots.extend(along.map(|own| (own.name, own.image)));
@@ -100,7 +100,20 @@ impl Cluster {
         if new != name && volume.holder != Holder::Fence {
             volume.role = Role::None;
         }
+        // A primary with a lease waits for its worker.
+        if volume.role == Role::Primary && choice == 1 {
+            volume.holder = Holder::Fence;
+        }
         self.add(new, volume)
+    }
+
+    /// Takes the deleted volumes of these names out of their copy.
+    pub(super) fn dismiss_deleted(&mut self, names: &BTreeSet<Name>) {
+        let is_meant = |own: &&mut Deleted| names.contains(own.name) && own.volume.holder != Holder::Fence;
+        self.deleted
+            .iter_mut()
+            .filter(is_meant)
+            .for_each(|own| own.volume.role = Role::None);
     }
 
     /// Needs `--id` if the bin has several of that name.

@@ -47,7 +47,7 @@ impl Volume {
 impl Model {
     pub(super) fn apply_to_copy(&mut self, step: &Step, choice: usize) -> Option<()> {
         if choice == 1 || step.operation == Round {
-            self.fence_former_primary(step);
+            self.match_fences_to_role(step);
         }
         let site: Site = step.site;
         if step.operation == Release {
@@ -127,6 +127,7 @@ impl Model {
     }
 
     fn dismiss(&mut self, site: Site, names: &BTreeSet<Name>, releases: bool) {
+        self.at_mut(site).dismiss_deleted(names);
         let volumes = self.at_mut(site).volumes.iter_mut();
         for (_, volume) in
             volumes.filter(|(name, volume)| releases && volume.role == Role::Primary && names.contains(*name))
@@ -205,14 +206,18 @@ impl Model {
         Some(())
     }
 
-    /// A cluster learns from the bucket that the other one was promoted.
-    pub(super) fn fence_former_primary(&mut self, step: &Step) {
+    /// A cluster learns from the bucket that the other one was promoted, or that it is still the primary.
+    pub(super) fn match_fences_to_role(&mut self, step: &Step) {
         let reads_role: bool = step.operation.is_of_copy() || matches!(step.operation, CopyCreate | CopySet);
         if reads_role && self.copy.as_ref().is_some_and(|copy| copy.primary != step.site) {
             let volumes = self.at_mut(step.site).volumes.values_mut();
             volumes
                 .filter(|volume| volume.role == Role::Primary)
                 .for_each(Volume::fence);
+        } else if let Some(copy) = self.copy.as_ref().filter(|copy| reads_role && !copy.is_demoted) {
+            let volumes = self.clusters[step.site as usize].volumes.iter_mut();
+            let members = volumes.filter(|(name, own)| own.role == Role::Primary && copy.members.contains(*name));
+            members.for_each(|(_, volume)| volume.unfence(Role::Primary));
         }
     }
 

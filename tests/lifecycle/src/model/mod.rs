@@ -196,7 +196,7 @@ impl Model {
     /// What may hold after it was refused. Any command of a copy may fence a former primary, and any client may wake a volume.
     pub(crate) fn after_refusal(&self, step: &Step) -> BTreeSet<Self> {
         let mut next: Self = self.clone();
-        next.fence_former_primary(step);
+        next.match_fences_to_role(step);
         next.wake_for_client(step);
         [self.clone(), next].into()
     }

@@ -17,6 +17,7 @@ fn delete_snapshots(site: &dyn Site, volume: &str, is_meant: impl Fn(&str) -> bo
 }
 
 pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
+    site.dismiss_deleted(volume)?;
     if site.state(volume)? == VolumeState::Outside {
         return Ok(());
     }

@@ -83,6 +83,10 @@ pub trait Site: Sync {
     fn enrol(&self, volumes: &BTreeSet<String>) -> Result<()>;
     /// Takes one out of it, until it is enrolled again. Its marks stay.
     fn dismiss(&self, volume: &str) -> Result<()>;
+    /// The same for deleted volumes of that name, if the cluster can undelete them.
+    fn dismiss_deleted(&self, _volume: &str) -> Result<()> {
+        Ok(())
+    }
     /// Whether a volume is fenced, also outside the copy.
     fn is_fenced(&self, volume: &str) -> Result<bool>;
     /// Adds a mark.

@@ -257,6 +257,20 @@ impl Site for ClusterSite {
         self.cluster.label(volume, copies::leaving(&copy))
     }
 
+    fn dismiss_deleted(&self, volume: &str) -> Result<()> {
+        if self.cluster.engine_without(Feature::WorkerCalls)?.is_some() {
+            return Ok(());
+        }
+        let request: api::LeaveCopyRequest = api::LeaveCopyRequest {
+            name: volume.to_owned(),
+            copy: self.copy.clone().unwrap_or_default(),
+        };
+        let doing: String = format!("cannot take the deleted volume '{volume}' out of its copy");
+        self.cluster
+            .call(&doing, async |client| client.leave_copy(request.clone()).await)
+            .map(drop)
+    }
+
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
         if if_found(self.cluster.volume(volume))?.is_none() {
             standby::create(&self.cluster, volume, shape, size_bytes, &self.placement)?;

@@ -183,6 +183,7 @@ fn follow_placement(cluster: &Cluster, (name, token): (&str, u64), moved: &Volum
         let request: api::SetReplicasRequest = api::SetReplicasRequest {
             name: name.to_owned(),
             replicas,
+            actor: api::Actor::Cairn.into(),
         };
         errors.extend(
             cluster
@@ -194,6 +195,7 @@ fn follow_placement(cluster: &Cluster, (name, token): (&str, u64), moved: &Volum
         let request: api::MoveVolumeRequest = api::MoveVolumeRequest {
             name: name.to_owned(),
             pool,
+            actor: api::Actor::Cairn.into(),
             ..Default::default()
         };
         errors.extend(
