@@ -43,6 +43,12 @@ pub(crate) struct OperatorArgs {
     /// Labels of PVCs to copy to their volumes, for usage reports.
     #[arg(long, env = "CAIRN_USAGE_LABELS", value_name = "KEYS", value_delimiter = ',')]
     pub(crate) usage_labels: Vec<String>,
+    /// A schedule is overdue when its last backup is older than this.
+    #[arg(long, env = "CAIRN_BACKUP_HOURS_MAX", value_name = "HOURS", default_value_t = 48)]
+    pub(crate) backup_hours_max: u32,
+    /// The same for its last verified backup.
+    #[arg(long, env = "CAIRN_VERIFIED_HOURS_MAX", value_name = "HOURS", default_value_t = 216)]
+    pub(crate) verified_hours_max: u32,
     /// Serve the webhook by which pods prefer the nodes with their replicas.
     #[arg(long, env = "CAIRN_PREFER_REPLICA_NODES")]
     pub(crate) prefer_replica_nodes: bool,

@@ -656,6 +656,10 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn report_problems(&self, _: Request<ReportProblemsRequest>) -> Answer<ReportProblemsReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn report_backups(&self, _: Request<ReportBackupsRequest>) -> Answer<ReportBackupsReply> {
         Err(Status::unimplemented(""))
     }

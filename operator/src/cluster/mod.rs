@@ -8,6 +8,7 @@
 //! | [`apply`] | writes the objects and takes the step; an engine [`upgrade`] involves a [`canary`], a [`relay`] and a drain approval |
 //! | [`report`] | writes the status, and emits events for changed conditions |
 
+mod alerts;
 mod apply;
 mod build;
 mod canary;

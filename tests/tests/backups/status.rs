@@ -113,7 +113,13 @@ fn a_copy_without_a_worker_a_promotion_or_a_volume_is_a_problem() -> Result<()> 
         shows(east.cluster, &["CopyIncomplete"])?;
         east.ok("set s3/shop data")?;
         shows(east.cluster, &[])?;
+        typed(east.cluster, "volume delete data")?;
+        ensure!(east.round().is_err());
+        shows(east.cluster, &["CopyIncomplete"])?;
+        typed(east.cluster, "volume undelete data")?;
+        shows(east.cluster, &[])?;
         east.ok("delete s3/shop")?;
+        shows(east.cluster, &[])?;
         let volume: Value = east.cluster.volume("data")?;
         ensure!(
             volume["replication"].is_null() && volume["labels"][REPORT].is_null(),

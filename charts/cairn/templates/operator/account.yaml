@@ -71,6 +71,11 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  {{- if (.Values.backups).enabled }}
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets, backupschedules]
+    verbs: [list]
+  {{- end }}
   {{- if (.Values.branches).enabled }}
   - apiGroups: [cairn.storage]
     resources: [volumebranches, volumegrants, backups]
@@ -159,6 +164,11 @@ metadata:
   labels:
     {{- include "cairn.labels" $this | nindent 4 }}
 rules:
+  # The diagnosis says when their pods are not ready.
+  - apiGroups: [apps]
+    resources: [deployments]
+    resourceNames: [cairn-backup, cairn-csi-controller]
+    verbs: [get]
   # The engines' joint owners: deleting one of them stops no engine.
   - apiGroups: [apps]
     resources: [deployments]

@@ -67,6 +67,12 @@ spec:
             {{- if (.Values.branches).enabled }}
             - {name: CAIRN_BRANCHES, value: "true"}
             {{- end }}
+            {{- with ((.Values.monitoring).maxAge).backupHours }}
+            - {name: CAIRN_BACKUP_HOURS_MAX, value: {{ int64 . | quote }}}
+            {{- end }}
+            {{- with ((.Values.monitoring).maxAge).verifiedHours }}
+            - {name: CAIRN_VERIFIED_HOURS_MAX, value: {{ int64 . | quote }}}
+            {{- end }}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}

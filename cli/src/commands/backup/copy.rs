@@ -270,7 +270,7 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
 fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
     let worker: CopyWorker = open(job, path, Placement::default())?;
     let _turn: File = worker.turn().map_err(to_cli_error)?;
-    let released: Vec<String> = Vec::from_iter(worker.replicator().delete(force).map_err(to_cli_error)?);
+    let released: Vec<String> = Vec::from_iter(worker.delete(force).map_err(to_cli_error)?);
     remark(&format!(
         "Release or delete the standby's volumes. `cairn backup collect {}` frees the space of the rounds.",
         path.target

@@ -2008,6 +2008,9 @@ pub struct Health {
     /// Former replicas that occupy disks needed for a rebuild. Earlier releases omit this field.
     #[prost(message, optional, tag = "12")]
     pub obstacles: ::core::option::Option<ReplicaIds>,
+    /// The reports that are still valid.
+    #[prost(message, repeated, tag = "13")]
+    pub reported: ::prost::alloc::vec::Vec<ReportProblemsRequest>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2874,6 +2877,25 @@ pub struct ReportBackupsRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBackupsReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportProblemsRequest {
+    /// Who reports, or on what. Each source has one report.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// A sentence for each problem, by the ID of its runbook. At most 16 KiB in all. Empty withdraws the report.
+    #[prost(map = "string, string", tag = "2")]
+    pub problems: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Time after which the report is dropped unless it is repeated.
+    #[prost(uint32, tag = "3")]
+    pub valid_s: u32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportProblemsReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveCopyRequest {
@@ -5672,6 +5694,32 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "LeaveCopy"));
             self.inner.unary(req, path, codec).await
         }
+        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
+        /// them in memory, and returns them from GetHealth. Idempotent.
+        pub async fn report_problems(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportProblemsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ReportProblems",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportProblems"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns one page of a month's metered usage.
         pub async fn get_usage(
             &mut self,
@@ -6433,6 +6481,15 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::LeaveCopyRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status>;
+        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
+        /// them in memory, and returns them from GetHealth. Idempotent.
+        async fn report_problems(
+            &self,
+            request: tonic::Request<super::ReportProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportProblemsReply>,
+            tonic::Status,
+        >;
         /// Returns one page of a month's metered usage.
         async fn get_usage(
             &self,
@@ -10405,6 +10462,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaveCopySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ReportProblems" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportProblemsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReportProblemsRequest>
+                    for ReportProblemsSvc<T> {
+                        type Response = super::ReportProblemsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportProblemsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::report_problems(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportProblemsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,7 +1,7 @@
 //! The one diagnosis of a cluster, for the command line, the dashboard and the operator.
 //!
 //! [`diagnose`] does no I/O. Its problems are those of [the catalogue](crate::problems), and each appears as soon as its alert's
-//! condition holds, without the alert's delay. The tests have a case for each alert, or the reason why engines cannot know of it.
+//! condition holds, without the alert's delay. The tests have a case for each alert, except for rates over Prometheus' history.
 
 mod found;
 mod nodes;
@@ -20,7 +20,9 @@ use found::{Found, argument};
 pub use nodes::full_in_s;
 pub use observation::{Observation, activity};
 
-use crate::reports::has_lost_lease;
+use crate::problems;
+use crate::reports::{copy_of, has_lost_lease};
+use crate::words::printable;
 
 /// A cluster's problems, the most urgent first.
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
@@ -53,6 +55,7 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
             found.add("QuotaNearlyUsed", sentence, &[]);
         }
     }
+    reported(&mut found, seen);
     // Another problem is the likely cause.
     if seen.is_partial && found.0.is_empty() {
         let sentence: &str = "The engines did not answer every request, so there may be problems that are not shown";
@@ -70,6 +73,25 @@ pub fn nearly_used<'a>(tenant: &Tenant, limits: impl IntoIterator<Item = (&'a St
             .then(|| format!("{resource}: {} of {}", amount(resource, used), amount(resource, limit)))
     };
     BTreeMap::from_iter(limits).into_iter().filter_map(describe).collect()
+}
+
+/// What the operator and workers have found. A worker reports on its copy here only until that has a volume to carry the report.
+fn reported(found: &mut Found, seen: &Observation) {
+    for report in &seen.health.reported {
+        if seen
+            .cluster
+            .volumes
+            .iter()
+            .any(|volume| copy_of(volume) == Some(&report.source))
+        {
+            continue;
+        }
+        for (id, sentence) in BTreeMap::from_iter(&report.problems) {
+            // A later release may have more runbooks.
+            let id: &str = problems::named(id).map_or("DiagnosisIncomplete", |runbook| &runbook.id);
+            found.add(id, printable(sentence), &[]);
+        }
+    }
 }
 
 fn losses(found: &mut Found, seen: &Observation) {

@@ -4,6 +4,7 @@ use cairn_api::control::{Volume, VolumeState};
 use cairn_api::features::Feature;
 use cairn_api::labels::COPY_LEFT;
 use cairn_api::state::{Access, Content, State};
+use cairn_api::status::MemberRole;
 
 use super::found::{Found, argument};
 use super::observation::Observation;
@@ -81,7 +82,7 @@ fn revert(found: &mut Found, volume: &Volume) {
         .iter()
         .chain(&volume.joining)
         .flat_map(|own| &own.status);
-    if let Some(leader) = replicas.find(|own| own.role == "leader" && !own.revert_obstacle.is_empty()) {
+    if let Some(leader) = replicas.find(|own| own.role == MemberRole::Leader && !own.revert_obstacle.is_empty()) {
         let word: &str = argument(volume);
         let sentence: String = format!("The revert of volume {word} cannot go on: {}", leader.revert_obstacle);
         found.add("RevertStalled", sentence, &[("VOLUME", word)]);

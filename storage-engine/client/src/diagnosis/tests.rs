@@ -13,16 +13,19 @@ use crate::reports::{COPY_REPORT, CopyRole, ORIGIN_DAMAGED, RESTORE_DUE, Replica
 
 const DAY_S: u64 = 86_400;
 
-/// Alerts on hours of history, which only Prometheus has.
-const OF_HISTORY: [&str; 2] = ["AvailabilityBudgetBurn", "LatencyBudgetBurn"];
-/// Alerts on Kubernetes' pods, nodes and schedules, of which engines know nothing.
-const OF_KUBERNETES: [&str; 11] = [
+/// Alerts on rates over a history, which only Prometheus has.
+const OF_HISTORY: [&str; 4] = [
+    "AvailabilityBudgetBurn",
+    "CsiAttachFailing",
+    "CsiCreationSlow",
+    "LatencyBudgetBurn",
+];
+/// Alerts on Kubernetes' pods, nodes and schedules, which the operator reports.
+const OF_KUBERNETES: [&str; 9] = [
     "BackupOverdue",
     "BackupTargetNotReady",
     "BackupUnverified",
     "BackupWorkerDown",
-    "CsiAttachFailing",
-    "CsiCreationSlow",
     "CsiDriverDown",
     "GuardNotRunning",
     "NodesExpire",
@@ -76,6 +79,8 @@ const FAULTS: &[(&str, Change)] = &[
     ("RestoreStalled", restore),
     ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
     ("RevertStalled", obstruct_revert),
+    ("CopyOverdue", |it| report(it, "CopyOverdue")),
+    ("DiagnosisIncomplete", |it| report(it, "OfALaterRelease")),
     ("DiagnosisIncomplete", |it| it.is_partial = true),
 ];
 
@@ -92,6 +97,7 @@ const HARMLESS: &[Change] = &[
     |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
     |it| quota(it, 7, 9),
     |it| quota(it, 0, 0),
+    |it| { report(it, "CopyOverdue"); copy(it, "Primary 1 1 1000 900 1"); },
     |it| copy(it, "Demoted 1 1 1000 900 1"),
     |it| copy(it, "Standby 1 1 1000 900 2"),
     |it| copy(it, "Primary soon"),
@@ -173,6 +179,14 @@ fn label(seen: &mut Observation, key: &str, value: &str) {
 fn copy(seen: &mut Observation, report: &str) {
     label(seen, COPY, "shop@1");
     label(seen, COPY_REPORT, report);
+}
+
+fn report(seen: &mut Observation, id: &str) {
+    seen.health.reported.push(api::ReportProblemsRequest {
+        source: "shop@1".to_owned(),
+        problems: [(id.to_owned(), "It is so".to_owned())].into(),
+        valid_s: 1,
+    });
 }
 
 fn restore(seen: &mut Observation) {

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 92] = [
+pub(crate) const CALLS: [(&str, Nature); 93] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -89,6 +89,7 @@ pub(crate) const CALLS: [(&str, Nature); 92] = [
     ("RepairVolume", Changes(&[CsiController])),
     ("ReplaceDisk", Changes(&[Operator])),
     ("ReportBackups", Changes(&[CsiController])),
+    ("ReportProblems", Changes(&[Operator, CsiController])),
     ("ReportReplica", Internal),
     ("ReportSilence", Internal),
     ("ReportSnapshot", Internal),

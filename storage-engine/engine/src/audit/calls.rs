@@ -39,6 +39,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "ProtectVolume" => told::<api::ProtectVolumeRequest>(message),
         "ReportBackups" => told::<api::ReportBackupsRequest>(message),
         "LeaveCopy" => told::<api::LeaveCopyRequest>(message),
+        "ReportProblems" => told::<api::ReportProblemsRequest>(message),
         "SetQuota" => told::<api::SetQuotaRequest>(message),
         "SetRebuilds" => told::<api::SetRebuildsRequest>(message),
         "SetTerms" => told::<api::SetTermsRequest>(message),

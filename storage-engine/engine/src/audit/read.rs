@@ -109,7 +109,7 @@ fn is_routine(line: &Value) -> bool {
         "ScrubDisk" => lacks("action"),
         "UpdateVolume" => (lacks("strict_spread") && lacks("settings")) || !lacks("standby_token"),
         "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),
-        "CreatePoint" | "ReportBackups" => true,
+        "CreatePoint" | "ReportBackups" | "ReportProblems" | "LeaveCopy" => true,
         _ => false,
     };
     is_usual

@@ -101,6 +101,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     api::Health {
         former_nodes: convert::former_nodes(catalogue),
         no_leader: String::new(),
+        reported: engine.planning.problems().valid(engine.planning.now()),
         rebuilds: Some(convert::rebuild_settings(catalogue.rebuilds())),
         obstacles: Some(convert::obstacles(found)),
         salvaging: catalogue

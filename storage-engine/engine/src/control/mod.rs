@@ -615,6 +615,12 @@ impl Control for ControlService {
         })
     }
 
+    async fn report_problems(&self, request: Request<api::ReportProblemsRequest>) -> Reply<api::ReportProblemsReply> {
+        on_leader!(&self.engine, request, report_problems, |engine, request| async move {
+            engine.planning.problems().take(request, engine.planning.now())
+        })
+    }
+
     async fn report_backups(&self, request: Request<api::ReportBackupsRequest>) -> Reply<api::ReportBackupsReply> {
         on_leader!(&self.engine, request, report_backups, |engine, request| {
             usage::report_backups(&engine, request)

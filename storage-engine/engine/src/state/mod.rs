@@ -14,6 +14,7 @@ pub mod openings;
 mod own_identity;
 mod planning;
 mod probation;
+mod problems;
 pub(crate) mod reports;
 mod rivals;
 mod signals;

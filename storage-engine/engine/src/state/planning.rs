@@ -1,5 +1,6 @@
 //! The meta leader's in-memory state: the vote on which nodes are unreachable, and the planner.
 
+use super::problems::ReportedProblems;
 use super::reports::Reports;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ const TRANSFERS_MAX: usize = 4;
 pub(crate) struct Planning {
     started: Instant,
     reports: Mutex<Reports>,
+    problems: Mutex<ReportedProblems>,
     /// For sending a large catalogue whole.
     transfers: Arc<Semaphore>,
     vote: Mutex<Vote>,
@@ -40,6 +42,7 @@ impl Planning {
         Self {
             started: Instant::now(),
             reports: Mutex::default(),
+            problems: Mutex::default(),
             transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             vote: Mutex::default(),
             isolation: Mutex::default(),
@@ -84,6 +87,10 @@ impl Planning {
 
     pub(crate) fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn problems(&self) -> MutexGuard<'_, ReportedProblems> {
+        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The nodes that most of their watchers do not reach.

@@ -91,7 +91,7 @@ fn apply_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
     apply(cluster, "target", &format!("{secret}\n{}", target(name, url)))
 }
 
-fn target(name: &str, url: &str) -> Value {
+pub(super) fn target(name: &str, url: &str) -> Value {
     json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "BackupTarget", "metadata": {"name": name}, "spec": {"url": url}})
 }
 

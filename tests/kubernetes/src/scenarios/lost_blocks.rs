@@ -8,10 +8,11 @@ use cairn_tests::Tool;
 use cairn_tests::command::Ran;
 use serde_json::Value;
 
-use super::installation;
 use super::plugin::{self, shell};
-use super::typing::{apply, await_fields, get, kubectl, patiently};
+use super::printed::shows;
+use super::typing::{apply, await_fields, delete, get, kubectl, patiently};
 use super::volumes::cairn;
+use super::{backups, installation};
 use crate::cluster::Cluster;
 
 pub(crate) const NODES: u8 = 3;
@@ -63,7 +64,39 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         let found: String = kubectl(cluster, &["get", "volumes.cairn.storage", "-A", "-o", &path])?;
         ensure!(found == "Healthy", "it is '{found}'");
         Ok(())
-    })
+    })?;
+    diagnose_objects(cluster)
+}
+
+/// The engines cannot see these problems.
+fn diagnose_objects(cluster: &Cluster) -> Result<()> {
+    let scale = |replicas: &str| {
+        kubectl(
+            cluster,
+            &[
+                "scale",
+                "-n",
+                "cairn-system",
+                "deployment/cairn-backup",
+                "--replicas",
+                replicas,
+            ],
+        )
+    };
+    let await_problems = |times: usize| {
+        let mut ids = ["BackupWorkerDown:", "BackupTargetNotReady:"].into_iter();
+        ids.try_for_each(|id| shows(cluster, "kubectl cairn status 2>&1 || true", id, times))
+    };
+    scale("0")?;
+    apply(
+        cluster,
+        "target",
+        &backups::target("typo", "http://127.0.0.1:9/typo").to_string(),
+    )?;
+    await_problems(1)?;
+    scale("1")?;
+    delete(cluster, "target")?;
+    await_problems(0)
 }
 
 fn await_event(cluster: &Cluster, reason: &str) -> Result<()> {

@@ -1,12 +1,15 @@
 //! Tells the cluster a copy's state, and by when to expect the next round.
 
-use cairn_api::control::Volume;
+use std::collections::BTreeSet;
+
+use cairn_api::control::{ReportProblemsRequest, Volume};
+use cairn_api::features::Feature;
 use cairn_backup_core::Result;
 use cairn_backup_store::now_unix_s;
 use cairn_client::reports::{COPY_REPORT, CopyReport, CopyRole};
 
-use super::CopyWorker;
 use super::status::{GRACE_S, Status};
+use super::{CopyWorker, label_of};
 
 /// Clients are stopped during a failover, so a long interval must not delay its deadline.
 const FAILOVER_S_MAX: u64 = 300;
@@ -21,6 +24,17 @@ impl CopyWorker {
             .iter()
             .filter(|name| !status.missing.contains(name));
         let mut members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
+        if status.missing.len() == status.settings.volumes.len() {
+            let name: &str = &status.name;
+            let problem: (&str, String) = match status.role {
+                CopyRole::Primary => (
+                    "CopyIncomplete",
+                    format!("Copy {name} has none of its volumes, and sends no rounds"),
+                ),
+                _ => ("CopyOverdue", format!("Copy {name} has no volume in this cluster yet")),
+            };
+            self.report_problem(Some(problem), status.settings.interval_s + GRACE_S);
+        }
         let report: CopyReport = next(&status, CopyReport::newest(&members), now_unix_s());
         members.retain(|volume| CopyReport::of(volume) != Some(report));
         if !members.is_empty() && self.cluster.takes_reports() {
@@ -29,6 +43,29 @@ impl CopyWorker {
             }
         }
         Ok(status)
+    }
+
+    /// Ends the copy, and withdraws its problem. See [`super::Replicator::delete`].
+    pub fn delete(&self, force: bool) -> Result<BTreeSet<String>> {
+        self.replicator()
+            .delete(force)
+            .inspect(|_| self.report_problem(None, 0))
+    }
+
+    /// For a copy that has no volume to carry its report.
+    fn report_problem(&self, problem: Option<(&str, String)>, valid_s: u64) {
+        let request: ReportProblemsRequest = ReportProblemsRequest {
+            source: label_of(&self.journal.name, &self.journal.repository.key().id().to_string()),
+            problems: problem.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
+            valid_s: valid_s.try_into().unwrap_or(u32::MAX),
+        };
+        if self.cluster.engine_without(Feature::WorkerCalls) == Ok(None)
+            && let Err(error) = self.cluster.call_once("cannot write a report", async |client| {
+                client.report_problems(request.clone()).await
+            })
+        {
+            tracing::warn!(%error, "`cairn status` may show an earlier state");
+        }
     }
 }
 
