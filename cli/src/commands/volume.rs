@@ -270,16 +270,7 @@ pub(crate) async fn show(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume delete`.
 pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     let name = &args.name;
-    let mut of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
-        Vec::new()
-    } else {
-        kept_for_backups(context, name).await
-    };
-    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
-    let has_round: bool = of_backups.iter().any(|own| cairn_backup::replication::is_for_copy(own));
-    if has_round {
-        of_backups.clear();
-    }
+    let (of_backups, has_round): (Vec<String>, bool) = disposable_snapshots(context, args).await;
     let request = control::DeleteVolumeRequest {
         now: args.now,
         name: name.clone(),
@@ -334,6 +325,20 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     })
 }
 
+/// The workers' snapshots to delete after the volume, and whether all snapshots go with it instead.
+async fn disposable_snapshots(context: &Context, args: &DeleteArgs) -> (Vec<String>, bool) {
+    if args.snapshots {
+        return (Vec::new(), false);
+    }
+    let names: Vec<String> = kept_for_backups(context, &args.name, args.keep_snapshots).await;
+    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
+    let has_round: bool = names.iter().any(|own| cairn_backup::replication::is_for_copy(own));
+    match has_round && !(args.keep_snapshots && crate::compat::bins_rounds(context).await) {
+        true => (Vec::new(), !args.keep_snapshots),
+        false => (names, false),
+    }
+}
+
 async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>) -> Result<(), CliError> {
     for snapshot in of_backups {
         let doing: String = format!("volume '{name}' is deleted, but not its snapshot '{snapshot}'");
@@ -354,8 +359,9 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
     Ok(())
 }
 
-/// A volume's snapshots, if all of them are only kept for its next backups or rounds: nobody has asked for those.
-async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
+/// The snapshots that a volume only keeps for its next backups or rounds: nobody has asked for those. None if it has others too, unless
+/// those stay.
+async fn kept_for_backups(context: &Context, volume: &str, keeps_others: bool) -> Vec<String> {
     let request = control::ListSnapshotsRequest {
         volume: volume.to_owned(),
         name: String::new(),
@@ -369,7 +375,8 @@ async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
         .unwrap_or_default()
         .snapshots
         .into_iter()
-        .map(|snapshot| Owner::of(&snapshot.name).is_worker().then_some(snapshot.name));
+        .map(|snapshot| Owner::of(&snapshot.name).is_worker().then_some(snapshot.name))
+        .filter(|name| name.is_some() || !keeps_others);
     names.collect::<Option<Vec<String>>>().unwrap_or_default()
 }
 

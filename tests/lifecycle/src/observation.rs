@@ -15,7 +15,7 @@ use crate::step::{SNAPSHOTS, Site};
 use crate::world::{World, items};
 
 const FENCE: &str = "standby.cairn.storage";
-const DIVERGED: &str = "diverged-";
+pub(crate) const DIVERGED: &str = "diverged-";
 
 struct SeenVolume {
     shown: Value,

@@ -52,7 +52,16 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
         typed(east.cluster, "volume delete x --force")?;
         refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
         east.load(1)?.stop();
+        refused(east.copy("create s3/shop data wal x"), 3, &["'x'"])?;
         east.ok("set s3/shop data wal")?;
+
+        typed(west.cluster, "snapshot create wal --name mine")?;
+        typed(west.cluster, "volume delete wal --force --keep-snapshots")?;
+        east.round()?;
+        ensure!(west.round().is_err());
+        refused(east.copy("demote s3/shop"), 6, &["applies its rounds", "'wal'"])?;
+        typed(west.cluster, "snapshot delete wal@mine")?;
+        west.round()?;
         east.ok("demote s3/shop").map(drop)
     })
 }

@@ -201,7 +201,7 @@ impl Download<'_> {
         }
 
         self.record.complete = Some((self.round.clone(), self.cut(&volumes, "")?));
-        self.record.work = None;
+        (self.record.work, self.record.obstacle) = (None, None);
         self.record.preserved.retain(|volume, _| volumes.contains(volume));
         self.copy.save(&mut self.record)?;
         self.mark()?;

@@ -185,6 +185,9 @@ pub(super) struct Record {
     pub(super) work: Option<Work>,
     /// For each volume, an epoch in which it held no client's writes that exist nowhere else, and its lineage.
     pub(super) preserved: BTreeMap<String, (u64, (u64, u64))>,
+    /// Why a standby's last attempt at a round has failed. Only the admission of a demotion reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) obstacle: Option<String>,
 }
 
 impl Record {

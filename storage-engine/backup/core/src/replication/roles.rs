@@ -54,7 +54,7 @@ impl Replicator<'_> {
             None => 0,
             Some(role) if role.phase == Phase::Deleted => self.journal.clear(&role).map(|()| role.epoch)?,
             Some(role) if role.phase_of(self.site.id()) == Some(Phase::Primary) && role.settings == *settings => {
-                return Ok(());
+                return self.enrol(settings, Some(settings));
             }
             Some(_) => {
                 return Err(Error::Conflict(format!(
@@ -131,11 +131,8 @@ impl Replicator<'_> {
             Some(Phase::Demoting | Phase::Demoted) => return Ok(()),
             _ => return Err(self.not_primary(&role)),
         }
-        if !force && self.journal.rounds()?.keys().all(|site| site == self.site.id()) {
-            return Err(Error::Locked(format!(
-                "no standby of copy '{}' has a complete round: wait for that, or add --force",
-                self.journal.name
-            )));
+        if !force {
+            self.require_standby()?;
         }
         if !force && let Err(refusal) = self.fence(&role, &role.settings.volumes, false) {
             return self.guard().and(Err(refusal));
@@ -144,6 +141,40 @@ impl Replicator<'_> {
             phase: Phase::Demoting,
             ..role
         })
+    }
+
+    /// Refuses a failover if no other cluster is likely to complete its promotion.
+    fn require_standby(self) -> Result<()> {
+        let mut why: String = "has a complete round: wait for that".to_owned();
+        for (_, record) in self
+            .journal
+            .records()?
+            .iter()
+            .filter(|(site, _)| *site != self.site.id())
+        {
+            match (&record.obstacle, record.round()) {
+                (None, Some(_)) => return Ok(()),
+                (Some(obstacle), _) => {
+                    why = format!("applies its rounds ({obstacle}): fix that in its cluster, and wait for a round");
+                }
+                (None, None) => {}
+            }
+        }
+        Err(Error::Locked(format!(
+            "no standby of copy '{}' {why}, or add --force",
+            self.journal.name
+        )))
+    }
+
+    /// Tells the primary why this standby cannot apply a round. Its next complete round withdraws that.
+    pub fn note_obstacle(self, error: &Error) -> Result<()> {
+        let role: Role = self.journal.role()?;
+        let (mut record, obstacle): (Record, Option<String>) = (self.own_record(&role)?, Some(error.to_string()));
+        if role.site == self.site.id() || record.obstacle == obstacle {
+            return Ok(());
+        }
+        record.obstacle = obstacle;
+        self.save(&mut record)
     }
 
     /// Catches up for a promotion. `None` if this cluster needs none; an unfinished demotion of its own is cancelled.

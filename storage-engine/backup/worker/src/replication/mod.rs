@@ -232,7 +232,7 @@ impl CopyWorker {
         let recent: Option<(u64, Instant)> = sent.filter(|(epoch, at)| *epoch == role.epoch && at.elapsed() < interval);
         match recent {
             None => self.step_with_repairs()?,
-            Some(_) => self.replicator().step(false)?,
+            Some(_) => self.step_noting_obstacle(false)?,
         }
         let (_, at) = sent.insert(recent.unwrap_or((role.epoch, begun)));
         // Never none, so that a command gets its turn.

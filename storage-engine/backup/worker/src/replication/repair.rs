@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use cairn_backup_core::Result;
 use cairn_backup_core::format::Manifest;
 use cairn_backup_core::replication::{Round, Site as _};
+use cairn_backup_core::{Error, Result};
 
 use super::CopyWorker;
 use crate::repair::Repaired;
@@ -15,9 +15,21 @@ impl CopyWorker {
     pub fn step_with_repairs(&self) -> Result<()> {
         let before: Option<Round> = self.own_round();
         self.repair_from(before.as_ref());
-        self.replicator().step(true)?;
+        self.step_noting_obstacle(true)?;
         self.repair_from(before.as_ref());
         Ok(())
+    }
+
+    /// An outage is no obstacle, nor is another worker, and the primary's next round does without a corrupt object.
+    pub(super) fn step_noting_obstacle(&self, is_due: bool) -> Result<()> {
+        self.replicator().step(is_due).inspect_err(|error| {
+            if !matches!(
+                error,
+                Error::Unavailable(_) | Error::Conflict(_) | Error::Damaged { .. }
+            ) {
+                drop(self.replicator().note_obstacle(error));
+            }
+        })
     }
 
     /// A failure is only logged: it must not hold up a round or a failover.

@@ -47,9 +47,15 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
             actor: api::Actor::Cairn.into(),
             ..named.creation(name, &placement)
         };
-        cluster.call(&format!("cannot create standby volume '{name}'"), async |client| {
-            client.create_volume(request.clone()).await
-        })
+        cluster
+            .call(&format!("cannot create standby volume '{name}'"), async |client| {
+                client.create_volume(request.clone()).await
+            })
+            .map_err(|error| match error {
+                // The snapshots of a deleted volume keep the name, until somebody deletes them.
+                Error::Conflict(what) => Error::Locked(what),
+                error => error,
+            })
     };
     // The other cluster's key service may be of another kind, in which the name means nothing.
     match placement.key_name.clone().filter(|key| !key.is_empty()) {
@@ -97,7 +103,7 @@ pub(super) fn configure(
         .changes_from(&present)
         .changes_from(&cluster.own_settings(&volume)?)
         .only(|setting| (setting.get)(&defaults).is_none_or(|value| Some(value) != (setting.get)(&present)));
-    let change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
+    let mut change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
         all.clone()
     } else {
         chosen(&all, earlier.as_ref())
@@ -109,19 +115,12 @@ pub(super) fn configure(
     {
         return Ok(());
     }
-    let updated: Result<()> = match update(cluster, name, token, &change) {
-        // Its own labels do not fit beside the primary's.
-        Err(Error::Invalid(_)) => update(
-            cluster,
-            name,
-            token,
-            &VolumeSpec {
-                labels: all.labels,
-                ..change
-            },
-        ),
-        updated => updated,
-    };
+    let mut updated: Result<()> = update(cluster, name, token, &change);
+    // Its own labels do not fit beside the primary's.
+    if let Err(Error::Invalid(_)) = updated {
+        change.labels = all.labels;
+        updated = update(cluster, name, token, &change);
+    }
     match updated {
         Ok(()) if becomes_configured => cluster.label(name, [(COPY_CONFIGURED, "true")])?,
         Err(Error::Unavailable(_) | Error::Conflict(_)) => return updated,
