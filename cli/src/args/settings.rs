@@ -161,10 +161,13 @@ impl<S: Scope> FromArgMatches for SettingFlags<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let given = offered::<S>().filter_map(|setting| matches.get_one::<VolumeSpec>(setting.name));
         let spec: VolumeSpec = given.fold(VolumeSpec::default(), VolumeSpec::or);
-        // A policy is named whole: `--cold-after 0` alone ends it, pool and all.
-        let is_implied =
-            |setting: &Setting| S::offers(setting) && setting.needs.iter().any(|other| matches.contains_id(other));
-        let mut spec: VolumeSpec = spec.or(&VolumeSpec::defaults().only(is_implied));
+        // `--cold-after 0` alone ends a policy, pool and all.
+        let is_off = |other: &Setting| (other.get)(&spec).as_deref() == other.default;
+        let is_implied = |setting: &Setting| {
+            S::offers(setting) && offered::<S>().any(|other| setting.needs.contains(&other.name) && is_off(other))
+        };
+        let implied: VolumeSpec = VolumeSpec::defaults().only(is_implied);
+        let mut spec: VolumeSpec = spec.or(&implied);
         if S::HAS_LABELS {
             spec.labels.extend(
                 matches

@@ -38,16 +38,14 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         "" => format!("{name}-preview"),
         new => new.to_owned(),
     });
-    // The clone's refusal would leave the snapshot behind.
-    if let Some(new) = new.as_deref().filter(|_| plan.is_point)
+    // Only an untouched clone of the moment is its preview. The engines' refusal would also leave the snapshot behind.
+    if let Some(new) = new.as_deref()
         && let Ok(there) = context.volume(new).await
-        && there
-            .origin
-            .is_none_or(|origin| origin.name != format!("{name}@{}", plan.to))
+        && !is_untouched_clone(&there, &format!("{name}@{}", plan.to))
     {
         return Err(CliError::new(
             Kind::Conflict,
-            format!("volume '{new}' exists"),
+            format!("volume '{new}' exists, and may have other content"),
             "name another with --preview",
         ));
     }
@@ -88,6 +86,11 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     })?;
     warn_of_losses(&context.renewed(), name).await;
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
+}
+
+fn is_untouched_clone(volume: &control::Volume, source: &str) -> bool {
+    let mut replicas = volume.replicas.iter().flat_map(|replica| &replica.status);
+    volume.origin.as_ref().is_some_and(|origin| origin.name == source) && replicas.all(|status| status.epoch == 0)
 }
 
 /// A revert carries what its target has lost.

@@ -147,7 +147,8 @@ fn a_damaged_backup_is_a_problem_if_it_is_a_volumes_last_or_its_only_data() -> R
         shows(cluster, &[])?;
         noisy(cluster, "cold", MIB)?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep cold --to vault"))?;
-        for words in ["collect vault", "verify vault/cold"] {
+        json(cluster, "target add alias dir vault --recovery-key-file key")?;
+        for words in ["collect vault", "collect alias", "verify vault/cold"] {
             fails_without_packs(words)?;
             shows(cluster, &["NeededBackupDamaged"])?;
             json(cluster, "verify vault/cold")?;

@@ -13,6 +13,9 @@ mod restore;
 mod sleep;
 mod targets;
 
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
+
 use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand, VolumeRepairArgs};
 use crate::error::CliError;
 use job::Job;
@@ -22,7 +25,18 @@ pub(crate) fn run(global: &GlobalArgs, command: &BackupCommand) -> Result<(), Cl
 }
 
 pub(crate) fn run_copy(global: &GlobalArgs, command: &CopyCommand) -> Result<(), CliError> {
+    log_warnings();
     as_worker(global, |job| copy::run(job, command))
+}
+
+/// A worker only logs the failures that do not stop it.
+fn log_warnings() {
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_target(false);
+    let own: Targets = Targets::new().with_target("cairn_backup", LevelFilter::WARN);
+    drop(tracing_subscriber::registry().with(lines).with(own).try_init());
 }
 
 /// On a thread of its own, since the worker blocks.
@@ -55,7 +69,10 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Target(TargetCommand::Remove { name, keep_snapshots }) => {
             targets::remove(job, name, *keep_snapshots)
         }
-        BackupCommand::Serve(woken) => sleep::serve(job, woken.keep_woken),
+        BackupCommand::Serve(woken) => {
+            log_warnings();
+            sleep::serve(job, woken.keep_woken)
+        }
         BackupCommand::Create(args) => create::create(job, args),
         BackupCommand::List { path, choice } => inspect::list(job, path.as_ref(), &choice.filter()),
         BackupCommand::Show { path, choice } => inspect::show(job, path, &choice.filter()),

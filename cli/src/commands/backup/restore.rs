@@ -113,6 +113,11 @@ pub(super) fn create(
         repository.check_restorable(id, &manifest).map_err(to_cli_error)?;
     }
     let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &manifest, &args.settings.0);
+    let mut offered: VolumeSpec = inherited.clone();
+    // Another cluster's name for a target may stand for any repository here.
+    if manifest.subject.cluster != cluster.id() && offered.sleep_target.as_deref() != Some(target) {
+        (offered.sleep_target, offered.sleep_after_s) = (None, None);
+    }
     let attempt = |key_name: &str| {
         let (pin, warning): (Pin, Option<String>) = pin(repository, id)?;
         warning.inspect(|warning| remark(&format!("warning: {warning}")));
@@ -122,7 +127,7 @@ pub(super) fn create(
         };
         let wanted: CreateVolumeRequest = CreateVolumeRequest {
             restore_bytes: manifest.data_bytes(),
-            ..named.creation(new, &inherited)
+            ..named.creation(new, &offered)
         };
         cluster.create_from(repository, &pin, format!("{target}/{id}"), wanted)
     };

@@ -162,12 +162,14 @@ impl Repository {
     /// Deletes backups one after another as [`Self::delete`] does, but lists the repository for unwritten receipts only once.
     pub fn deleter(&self) -> impl FnMut(&BackupId) -> Result<()> {
         let mut has_receipts: bool = false;
-        move |id| match id.is_of_sleep() {
+        move |id| {
+            match id.is_of_sleep() {
             true => Err(Error::Locked(
-                "it may be the only copy of a sleeping volume, and goes by itself after that is woken or deleted"
+                "it may be the only copy of a sleeping volume: once that is woken or deleted, `cairn backup collect --keep-woken` deletes it"
                     .to_owned(),
             )),
             false => self.delete_one(id, &mut has_receipts),
+        }
         }
     }
 

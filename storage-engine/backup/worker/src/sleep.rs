@@ -234,21 +234,25 @@ impl Cluster {
 
     /// Claims the backups that volumes sleep in, and checks that they can be restored.
     fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
-        let needed = self
-            .plan_sleep(None)?
-            .needed
-            .into_iter()
-            .filter(|path| path.split('/').next() == Some(target));
-        let mut faults: BTreeMap<String, String> = needed.map(|path| (path, "is missing".to_owned())).collect();
-        if faults.is_empty() {
+        let needed: Vec<String> = self.plan_sleep(None)?.needed;
+        if needed.is_empty() {
             return Ok(());
         }
-        let checked: BTreeSet<String> = faults.keys().cloned().collect();
-        let path_of = |id: &BackupId| format!("{target}/{id}");
-        let mut own: BTreeSet<BackupId> = repository.backups(None)?;
-        own.retain(|id| faults.contains_key(&path_of(id)));
+        // The repository may have had another name when the volume fell asleep.
+        let paths: BTreeMap<&str, &String> = needed
+            .iter()
+            .filter_map(|path| Some((path.split_once('/')?.1, path)))
+            .collect();
+        let found = repository.backups(None)?.into_iter();
+        let own: Vec<(&String, BackupId)> = found
+            .filter_map(|id| Some((*paths.get(id.to_string().as_str())?, id)))
+            .collect();
+        let named = needed.iter().filter(|path| path.split('/').next() == Some(target));
+        let checked: BTreeSet<&String> = named.chain(own.iter().map(|(path, _)| *path)).collect();
+        let mut faults: BTreeMap<&String, String> =
+            checked.iter().map(|path| (*path, "is missing".to_owned())).collect();
         let mut result: Result<()> = Ok(());
-        for id in &own {
+        for (path, id) in &own {
             result = result.and(repository.note_needed(id));
             match repository
                 .manifest(id)
@@ -256,11 +260,11 @@ impl Cluster {
             {
                 Err(error @ Error::Damaged { .. }) => {
                     faults
-                        .entry(path_of(id))
+                        .entry(path)
                         .and_modify(|fault| *fault = format!("cannot be restored ({error})"));
                 }
                 checked => {
-                    faults.remove(&path_of(id));
+                    faults.remove(path);
                     result = result.and(checked);
                 }
             }
@@ -271,12 +275,8 @@ impl Cluster {
             }
         })?;
         // A volume may have been restored meanwhile.
-        match self
-            .plan_sleep(None)?
-            .needed
-            .iter()
-            .find_map(|path| faults.get_key_value(path))
-        {
+        let still: BTreeSet<String> = self.plan_sleep(None)?.needed.into_iter().collect();
+        match faults.into_iter().find(|(path, _)| still.contains(*path)) {
             Some((path, fault)) => Err(Error::Conflict(format!(
                 "backup {path} {fault}, and a sleeping or waking volume needs it: put it back, or run `cairn volume wake` and wait until the volume is complete. If the data is lost, delete the volume, also from the bin"
             ))),
