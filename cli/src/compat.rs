@@ -66,8 +66,3 @@ pub(crate) async fn check_pool_change(context: &Context, address: &str, doing: &
         "upgrade all engines first",
     ))
 }
-
-/// Whether the snapshot of a round follows its volume into the bin when it is deleted after that. Not until abdf5d7.
-pub(crate) async fn bins_rounds(context: &Context) -> bool {
-    context.require(Feature::History, "").await.is_ok()
-}

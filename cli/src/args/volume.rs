@@ -343,7 +343,7 @@ pub struct DeleteArgs {
     /// Also delete the volume's snapshots; by default, a volume with snapshots is not deleted
     #[arg(long)]
     pub snapshots: bool,
-    /// Keep the volume's snapshots; its name and their space stay in use until the last one is deleted
+    /// Keep the volume's snapshots, also those of backups and copies; its name and their space stay in use until the last one is deleted
     #[arg(long, conflicts_with = "snapshots")]
     pub keep_snapshots: bool,
     /// Return as soon as the cluster has accepted the deletion

@@ -270,7 +270,16 @@ pub(crate) async fn show(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume delete`.
 pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     let name = &args.name;
-    let (of_backups, has_round): (Vec<String>, bool) = disposable_snapshots(context, args).await;
+    let mut of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
+        Vec::new()
+    } else {
+        kept_for_backups(context, name).await
+    };
+    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
+    let has_round: bool = of_backups.iter().any(|own| cairn_backup::replication::is_for_copy(own));
+    if has_round {
+        of_backups.clear();
+    }
     let request = control::DeleteVolumeRequest {
         now: args.now,
         name: name.clone(),
@@ -299,7 +308,11 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
             binned_until_unix_s
         }
         // An earlier attempt was interrupted before it deleted these snapshots, which keep the name in use.
-        Err(error) if error.kind == Kind::NotFound => {
+        Err(error) if error.kind == Kind::NotFound && !of_backups.is_empty() => {
+            remark(&format!(
+                "Deleting what an earlier deletion has left: {}.",
+                of_backups.join(", ")
+            ));
             delete_snapshots(context, name, of_backups).await?;
             return Err(list_volumes_remedy(error));
         }
@@ -325,20 +338,6 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     })
 }
 
-/// The workers' snapshots to delete after the volume, and whether all snapshots go with it instead.
-async fn disposable_snapshots(context: &Context, args: &DeleteArgs) -> (Vec<String>, bool) {
-    if args.snapshots {
-        return (Vec::new(), false);
-    }
-    let names: Vec<String> = kept_for_backups(context, &args.name, args.keep_snapshots).await;
-    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
-    let has_round: bool = names.iter().any(|own| cairn_backup::replication::is_for_copy(own));
-    match has_round && !(args.keep_snapshots && crate::compat::bins_rounds(context).await) {
-        true => (Vec::new(), !args.keep_snapshots),
-        false => (names, false),
-    }
-}
-
 async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>) -> Result<(), CliError> {
     for snapshot in of_backups {
         let doing: String = format!("volume '{name}' is deleted, but not its snapshot '{snapshot}'");
@@ -359,9 +358,8 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
     Ok(())
 }
 
-/// The snapshots that a volume only keeps for its next backups or rounds: nobody has asked for those. None if it has others too, unless
-/// those stay.
-async fn kept_for_backups(context: &Context, volume: &str, keeps_others: bool) -> Vec<String> {
+/// A volume's snapshots, if all of them are only kept for its next backups or rounds: nobody has asked for those.
+async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
     let request = control::ListSnapshotsRequest {
         volume: volume.to_owned(),
         name: String::new(),
@@ -375,8 +373,7 @@ async fn kept_for_backups(context: &Context, volume: &str, keeps_others: bool) -
         .unwrap_or_default()
         .snapshots
         .into_iter()
-        .map(|snapshot| Owner::of(&snapshot.name).is_worker().then_some(snapshot.name))
-        .filter(|name| name.is_some() || !keeps_others);
+        .map(|snapshot| Owner::of(&snapshot.name).is_worker().then_some(snapshot.name));
     names.collect::<Option<Vec<String>>>().unwrap_or_default()
 }
 

@@ -15,7 +15,7 @@ use crate::step::{SNAPSHOTS, Site};
 use crate::world::{World, items};
 
 const FENCE: &str = "standby.cairn.storage";
-pub(crate) const DIVERGED: &str = "diverged-";
+const DIVERGED: &str = "diverged-";
 
 struct SeenVolume {
     shown: Value,

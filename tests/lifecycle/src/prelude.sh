@@ -33,8 +33,8 @@ stall() {
     rm -r vault/packs && mv packs vault/packs
 }
 add_target() { quiet "$1" backup target add vault dir "$work/vault" --recovery-key-file vault.key >/dev/null; }
-delete_diverged() { # SITE VOLUME
-    for name in $(shown "$1" "snapshot list $2" '.snapshots[].name | select(startswith("diverged-"))' | tr -d '"'); do
+delete_others() { # SITE VOLUME
+    for name in $(shown "$1" "snapshot list $2" '.snapshots[].name | select(test("^s[0-9]$") | not)' | tr -d '"'); do
         quiet "$1" snapshot delete "$2@$name" --now
     done
 }

@@ -55,12 +55,13 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
         refused(east.copy("create s3/shop data wal x"), 3, &["'x'"])?;
         east.ok("set s3/shop data wal")?;
 
-        typed(west.cluster, "snapshot create wal --name mine")?;
         typed(west.cluster, "volume delete wal --force --keep-snapshots")?;
+        west.round()?;
+        refused(east.copy("demote s3/shop"), 6, &["applies its rounds", "'wal'"])?;
         east.round()?;
         ensure!(west.round().is_err());
         refused(east.copy("demote s3/shop"), 6, &["applies its rounds", "'wal'"])?;
-        typed(west.cluster, "snapshot delete wal@mine")?;
+        typed(west.cluster, "volume undelete wal")?;
         west.round()?;
         east.ok("demote s3/shop").map(drop)
     })

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::{Outcome, TIMEOUT, World, items};
 use crate::image::Image;
-use crate::observation::{DIVERGED, is_filling, text};
-use crate::step::{Name, Site, Step};
+use crate::observation::{is_filling, text};
+use crate::step::{Name, SNAPSHOTS, Site, Step};
 
 impl World {
     /// Takes the volume's quorum away first, if the meta group can keep its own. The other replicas return afterwards.
@@ -121,17 +121,16 @@ impl World {
         Ok(outcome)
     }
 
-    /// Also deletes the diverged snapshots, whose names the model does not have.
+    /// Keeps only the user's snapshots, as the CSI driver does.
     pub(crate) fn delete_keeping_snapshots(&mut self, step: &Step) -> Result<Outcome> {
         let outcome: Outcome = self.run(step.site, &step.words());
         if self.nodes_of(step.site, step.volume)?.is_empty() {
             let listed: Value = self.ask(step.site, "snapshot list")?;
-            self.script
-                .push(format!("delete_diverged {} {}", step.site, step.volume));
+            self.script.push(format!("delete_others {} {}", step.site, step.volume));
             let own = items(&listed["snapshots"]).filter(|own| own["volume"] == step.volume);
             for name in own
                 .map(|own| text(&own["name"]))
-                .filter(|name| name.starts_with(DIVERGED))
+                .filter(|name| !SNAPSHOTS.contains(name))
             {
                 self.cairn(step.site, &format!("snapshot delete {}@{name} --now", step.volume))
                     .run()?;

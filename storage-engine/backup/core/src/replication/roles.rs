@@ -146,7 +146,7 @@ impl Replicator<'_> {
     /// Refuses a failover if no other cluster is likely to complete its promotion.
     fn require_standby(self) -> Result<()> {
         let mut why: String = "has a complete round: wait for that".to_owned();
-        for (_, record) in self
+        for (site, record) in self
             .journal
             .records()?
             .iter()
@@ -155,7 +155,9 @@ impl Replicator<'_> {
             match (&record.obstacle, record.round()) {
                 (None, Some(_)) => return Ok(()),
                 (Some(obstacle), _) => {
-                    why = format!("applies its rounds ({obstacle}): fix that in its cluster, and wait for a round");
+                    why = format!(
+                        "applies its rounds. In cluster {site}, the worker says: {obstacle:?}. Fix that there, and wait for a round"
+                    );
                 }
                 (None, None) => {}
             }
@@ -166,14 +168,14 @@ impl Replicator<'_> {
         )))
     }
 
-    /// Tells the primary why this standby cannot apply a round. Its next complete round withdraws that.
-    pub fn note_obstacle(self, error: &Error) -> Result<()> {
+    /// Tells the primary why this standby cannot apply a round. The first reason stays until its next complete round.
+    pub fn note_obstacle(self, obstacle: &str) -> Result<()> {
         let role: Role = self.journal.role()?;
-        let (mut record, obstacle): (Record, Option<String>) = (self.own_record(&role)?, Some(error.to_string()));
-        if role.site == self.site.id() || record.obstacle == obstacle {
+        let mut record: Record = self.own_record(&role)?;
+        if role.site == self.site.id() || record.obstacle.is_some() {
             return Ok(());
         }
-        record.obstacle = obstacle;
+        record.obstacle = Some(obstacle.to_owned());
         self.save(&mut record)
     }
 

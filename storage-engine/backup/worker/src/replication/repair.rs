@@ -27,7 +27,7 @@ impl CopyWorker {
                 error,
                 Error::Unavailable(_) | Error::Conflict(_) | Error::Damaged { .. }
             ) {
-                drop(self.replicator().note_obstacle(error));
+                drop(self.replicator().note_obstacle(&error.to_string()));
             }
         })
     }

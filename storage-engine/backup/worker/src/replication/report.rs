@@ -24,6 +24,19 @@ impl CopyWorker {
             .iter()
             .filter(|name| !status.missing.contains(name));
         let mut members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
+        // Until the next round, nothing else would try that volume.
+        let was_here = |name: &&String| {
+            status
+                .round
+                .as_ref()
+                .is_some_and(|round| round.members.contains_key(*name))
+        };
+        if let Some(name) = status.missing.iter().find(was_here) {
+            drop(
+                self.replicator()
+                    .note_obstacle(&format!("volume '{name}' was deleted or released")),
+            );
+        }
         if status.missing.len() == status.settings.volumes.len() {
             let name: &str = &status.name;
             let problem: (&str, String) = match status.role {
