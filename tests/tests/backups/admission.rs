@@ -108,6 +108,7 @@ fn an_undeleted_primary_with_a_lease_waits_for_its_worker_unless_it_has_left() -
         typed(east.cluster, "volume delete wal")?;
         typed(east.cluster, "volume undelete wal")?;
         ensure!(east.cluster.volume("wal")?["attached_to"] == "standby.cairn.storage");
+        ensure!(east.cluster.run(&["status"])?.stdout.contains("CopyFenced"));
         east.round()?;
         east.load(1)?.stop();
         typed(east.cluster, "volume delete wal --force")?;
@@ -115,7 +116,9 @@ fn an_undeleted_primary_with_a_lease_waits_for_its_worker_unless_it_has_left() -
         typed(east.cluster, "volume undelete wal")?;
         ensure!(east.cluster.volume("wal")?["replication"].is_null());
         east.load(1)?.stop();
-        Ok(())
+        wait::until("it sleeps", TIMEOUT, || {
+            typed(east.cluster, "volume sleep wal --to s3").map(drop)
+        })
     })
 }
 
@@ -132,5 +135,24 @@ fn no_quota_keeps_a_standby_from_following_the_replica_count() -> Result<()> {
             ensure!(west.cluster.volume("x")?["replicas"][2].is_object());
             Ok(())
         })
+    })
+}
+
+#[test]
+fn a_primary_without_a_quorum_is_undeleted_with_its_lease() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        add_vault(cluster)?;
+        for words in [
+            "volume create v --size 1MiB --replicas 1 --near c",
+            "copy create vault/shop v --fence-after 1h",
+            "copy run vault/shop --once",
+            "volume delete v",
+        ] {
+            typed(cluster, words)?;
+        }
+        cluster.engines[2].kill()?;
+        typed(cluster, "volume undelete v")?;
+        ensure!(cluster.volume("v")?["labels"]["cairn.storage/copy-lease"].is_string());
+        Ok(())
     })
 }

@@ -79,7 +79,7 @@ impl Cluster {
     /// Those of a volume for all other repositories.
     pub(crate) fn snapshots_elsewhere(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
         self.snapshots_where(volume, |name| {
-            Owner::of(name).is_worker() && !name.starts_with(&prefix(repository.key()))
+            Owner::of(name) == Owner::Backup && !name.starts_with(&prefix(repository.key()))
         })
     }
 

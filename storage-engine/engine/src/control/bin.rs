@@ -1,6 +1,6 @@
 //! The bin: how long something stays, listing, undeleting, and a volume's own settings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_api::client::ClientId;
@@ -106,14 +106,31 @@ pub(super) async fn undelete(
         decide(&catalogue, &command).map_err(route::refuse)?;
         if volume.name != request.name {
             // A copy knows its members by name, and would take a renamed one for another member.
-            dismiss(engine, volume, copy).await?;
-        } else if volume.policy.labels.contains_key(COPY_LEASE) {
-            // Undeleting drops the lease, and the other cluster may have been promoted. A primary's worker lifts this fence.
-            attach::hand(engine, volume, AttachmentChange::take(ClientId::EXPIRED_LEASE, true)).await?;
+            label(engine, volume, copies::leaving(copy)).await?;
+        } else if let Some(lease) = volume.policy.labels.get(COPY_LEASE) {
+            return undelete_leased(engine, &catalogue, volume, &command, lease).await;
         }
     }
     engine.meta.execute(&command).await?;
     engine.signals.wake();
+    Ok(api::UndeleteReply {})
+}
+
+/// The command drops the lease, although the other cluster may have been promoted. So the volume is fenced before it, unless it has no
+/// quorum, and gets its lease back after it. A primary's worker renews that, and lifts the fence.
+async fn undelete_leased(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    command: &Command,
+    lease: &str,
+) -> Result<api::UndeleteReply, Status> {
+    if volume_state::current(engine, catalogue, volume).await.is_ok() {
+        attach::hand(engine, volume, AttachmentChange::take(ClientId::EXPIRED_LEASE, true)).await?;
+    }
+    engine.meta.execute(command).await?;
+    engine.signals.wake();
+    label(engine, volume, [(COPY_LEASE.to_owned(), lease.to_owned())].into()).await?;
     Ok(api::UndeleteReply {})
 }
 
@@ -123,14 +140,14 @@ pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) 
     let named = catalogue.volumes.with(VolumeKey::Named(request.name.as_str().into()));
     let is_member = |own: &&VolumeRecord| own.binned.is_some() && own.policy.labels.get(COPY) == Some(&request.copy);
     for volume in Vec::from_iter(named.filter(is_member)) {
-        dismiss(engine, volume, &request.copy).await?;
+        label(engine, volume, copies::leaving(&request.copy)).await?;
     }
     Ok(api::LeaveCopyReply {})
 }
 
-async fn dismiss(engine: &Engine, volume: &VolumeRecord, copy: &str) -> Result<(), Status> {
+async fn label(engine: &Engine, volume: &VolumeRecord, labels: BTreeMap<String, String>) -> Result<(), Status> {
     let change: VolumeSpec = VolumeSpec {
-        labels: copies::leaving(copy),
+        labels,
         ..VolumeSpec::default()
     };
     let update: Update = Update::new(volume.group, &volume.policy.terms, &change);
