@@ -41,7 +41,7 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     // Only an untouched clone of the moment is its preview. The engines' refusal would also leave the snapshot behind.
     if let Some(new) = new.as_deref()
         && let Ok(there) = context.volume(new).await
-        && !is_untouched_clone(&there, &format!("{name}@{}", plan.to))
+        && is_other_volume(&there, name, &plan)
     {
         return Err(CliError::new(
             Kind::Conflict,
@@ -88,9 +88,14 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
 }
 
-fn is_untouched_clone(volume: &control::Volume, source: &str) -> bool {
-    let mut replicas = volume.replicas.iter().flat_map(|replica| &replica.status);
-    volume.origin.as_ref().is_some_and(|origin| origin.name == source) && replicas.all(|status| status.epoch == 0)
+/// The engines compare the source of a moment that is kept already, which may have two names.
+fn is_other_volume(there: &control::Volume, source: &str, plan: &RevertPlan) -> bool {
+    let mut replicas = there.replicas.iter().flat_map(|replica| &replica.status);
+    let is_clone: bool = there
+        .origin
+        .as_ref()
+        .is_some_and(|origin| origin.name == format!("{source}@{}", plan.to));
+    replicas.any(|status| status.epoch > 0) || (plan.is_point && !is_clone)
 }
 
 /// A revert carries what its target has lost.

@@ -35,10 +35,14 @@ impl ControllerService {
             match (self.move_to(&there, pool).await, changed.replicas.filter(is_fewer)) {
                 // The pool may have the nodes, the space or the quota only for the smaller number.
                 (Err(status), Some(fewer))
-                    if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted) =>
+                    if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted)
+                        && self.has_space(&there, pool, fewer).await? =>
                 {
                     count(fewer).await?;
-                    self.move_to(&there, pool).await?;
+                    if let Err(refusal) = self.move_to(&there, pool).await {
+                        // Its zones or its quota allow not even that, and the user may withdraw the class.
+                        return count(there.replicas_wanted | 1).await.and(Err(refusal));
+                    }
                 }
                 (moved, _) => moved?,
             }

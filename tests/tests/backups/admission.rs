@@ -44,11 +44,6 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
         east.round().and_then(|_| west.round())?;
         noisy(east.cluster, "x", MIB)?;
         east.ok("set s3/shop data wal x")?;
-        refused(
-            east.copy("demote s3/shop"),
-            6,
-            &["no standby has applied a round of volume 'x'"],
-        )?;
         typed(east.cluster, "volume delete x --force")?;
         refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
         east.load(1)?.stop();
@@ -79,7 +74,10 @@ fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
             4,
             &["encrypted 'true'"],
         )?;
-        typed(cluster, "backup restore vault/data new --bin 7d")?;
+        let warned: String = cairn(cluster, "backup restore vault/data new --bin 7d --tenant shop")
+            .ok()?
+            .stderr;
+        ensure!(warned.contains("does not get tenant 'shop'\n"), "{warned}");
 
         let snapshots = || typed(cluster, "snapshot list data").map(|listed| listed["snapshots"].clone());
         let of_backup: String = snapshots()?[0]["name"].as_str().unwrap_or_default().to_owned();

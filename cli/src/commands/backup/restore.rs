@@ -1,7 +1,7 @@
 //! `cairn backup restore`.
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
-use cairn_api::spec::VolumeSpec;
+use cairn_api::spec::{Mutability, SETTINGS, VolumeSpec};
 use cairn_backup::restore::{is_whole, origin_of, pin, under_key_or_default};
 use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Origin, Pin, Repository, check_name};
@@ -75,14 +75,23 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     lost::refuse(lack, lost::RESTORED)
 }
 
-/// Refuses to resume a restore with other settings than it began with.
+/// A resumed restore changes no setting. One that can change may have been changed since, so a difference in it is only a warning.
 fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError> {
     let mut lacking: VolumeSpec = named.changes_from(&VolumeSpec::from(&volume));
     // These leave the choice to the cluster or the tenant.
     lacking.key_name.take_if(|name| name.is_empty());
     lacking.iops.take_if(|limit| limit.is_none());
     lacking.bandwidth.take_if(|limit| limit.is_none());
-    if lacking.is_empty() {
+    if SETTINGS
+        .iter()
+        .all(|own| own.mutability != Mutability::Fixed || (own.get)(&lacking).is_none())
+    {
+        if !lacking.is_empty() {
+            remark(&format!(
+                "warning: volume '{}' keeps its settings, and does not get {lacking}",
+                volume.name
+            ));
+        }
         return Ok(volume);
     }
     Err(CliError::new(

@@ -149,6 +149,19 @@ impl Model {
 
     fn demote(&mut self, copy: &mut Replication) -> Option<()> {
         self.send(copy)?;
+        // Such a standby could not be promoted.
+        let standbys: &BTreeMap<Name, Volume> = &self.at(copy.primary.other()).volumes;
+        let is_plain = |name: &Name| {
+            standbys
+                .get(name)
+                .is_some_and(|own| own.role == Role::Standby && !own.data.is_encrypted)
+        };
+        require(
+            !copy
+                .round
+                .iter()
+                .any(|(name, data)| data.is_encrypted && is_plain(name)),
+        )?;
         copy.is_demoted = true;
         copy.members.iter().try_for_each(|name| {
             let volume: &mut Volume = self.at_mut(copy.primary).volumes.get_mut(name)?;

@@ -71,19 +71,14 @@ pub fn copies_in(cluster: &Cluster, target: &Target) -> Result<BTreeSet<String>>
     Ok(names)
 }
 
-/// A standby that has yet to take a volume may refuse it, for its name, size, placement or encryption. Its promotion would then fail.
+/// A standby refuses an encrypted volume in place of an unencrypted one, also if its worker has not tried that yet.
 fn check_standby(volume: &Volume, rounds: &BTreeMap<String, Round>) -> Result<()> {
-    let fits = |member: &Member| member.shape.encrypted || volume.encryption.is_none();
-    // Without any round, the protocol refuses the demotion.
-    if rounds.is_empty()
-        || rounds
-            .values()
-            .any(|round| round.members.get(&volume.name).is_some_and(fits))
-    {
+    let is_plain = |round: &Round| round.members.get(&volume.name).is_some_and(|own| !own.shape.encrypted);
+    if volume.encryption.is_none() || rounds.is_empty() || !rounds.values().all(is_plain) {
         return Ok(());
     }
     Err(Error::Locked(format!(
-        "no standby has applied a round of volume '{}' yet: let `cairn copy run` do that in both clusters, or add --force",
+        "volume '{}' is encrypted, and its standby is not: delete that one and wait for a round, or add --force",
         volume.name
     )))
 }
