@@ -71,6 +71,18 @@ fn answer(request: &str) -> (u16, String) {
     (200, body)
 }
 
+/// A transient error, in the service's own form.
+fn busy(request: &str) -> (u16, String) {
+    match request.split([' ', '?']).nth(1) {
+        Some("/sts") => (
+            400,
+            "<ErrorResponse><Error><Code>IDPCommunicationError</Code></Error></ErrorResponse>".to_owned(),
+        ),
+        Some("/managed") => (410, String::new()),
+        _ => (503, String::new()),
+    }
+}
+
 impl Platform {
     fn start(cluster: &Cluster) -> Result<Self> {
         fs::write(cluster.dir().join("token"), PROOF)?;
@@ -104,7 +116,7 @@ impl Platform {
         reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let (status, body): (u16, String) = if requests.is_empty() {
-            (503, String::new())
+            busy(&request)
         } else {
             answer(&request)
         };

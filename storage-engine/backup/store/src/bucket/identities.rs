@@ -20,6 +20,7 @@ use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 
 use super::credentials::{Identity, filled};
 use super::proxy::is_loopback;
+use super::reply::Reply;
 use super::transfer::{AnyError, Pulse};
 use super::transport::Transport;
 
@@ -28,6 +29,9 @@ const ANY: &str = "any";
 
 /// The variables that an identity needs, and those that it may have.
 type Variables = (&'static [&'static str], &'static [&'static str]);
+
+/// The errors that one token service wants retried, beside those that any service does.
+type Transient = fn(&Reply) -> bool;
 
 /// Web identity (IRSA), ECS and EKS Pod Identity, in the order of Amazon's own clients.
 const AWS_WORKLOADS: [Variables; 3] = [
@@ -103,6 +107,17 @@ fn once() -> RetryConfig {
     }
 }
 
+/// STS also calls a token invalid when it cannot fetch the issuer's keys, so Amazon's own clients retry that.
+fn is_transient_at_aws(reply: &Reply) -> bool {
+    let codes: [&str; 4] = [
+        "IDPCommunicationError",
+        "InvalidIdentityToken",
+        "Throttling",
+        "ThrottlingException",
+    ];
+    reply.status == 400 && codes.contains(&reply.code().as_str())
+}
+
 pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
     // It becomes part of the host name that the identity's token is sent to.
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
@@ -115,7 +130,7 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
         .with_bucket_name(ANY)
         .with_region(region)
         .with_retry(once())
-        .with_http_connector(Service::new(transport));
+        .with_http_connector(Service::new(transport, is_transient_at_aws));
     if identity == Identity::Workload {
         for (key, value) in settings(&AWS_WORKLOADS)? {
             builder = builder.with_config(key, value);
@@ -129,16 +144,19 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
 }
 
 pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCredentialProvider> {
-    let (kind, variables): (&str, Variables) = match identity {
-        Identity::Workload => ("workload_identity", AZURE_WORKLOAD),
-        Identity::Instance => ("managed_identity", AZURE_INSTANCE),
+    let (kind, variables, is_transient): (&str, Variables, Transient) = match identity {
+        Identity::Workload => ("workload_identity", AZURE_WORKLOAD, |_| false),
+        // The metadata service gives these while it is being updated, for up to 70 s.
+        Identity::Instance => ("managed_identity", AZURE_INSTANCE, |reply| {
+            matches!(reply.status, 404 | 410)
+        }),
     };
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(ANY)
         .with_container_name(ANY)
         .with_credential_type(kind)
         .with_retry(once())
-        .with_http_connector(Service::new(transport));
+        .with_http_connector(Service::new(transport, is_transient));
     for (key, value) in settings(&[variables])? {
         builder = builder.with_config(key, value);
     }
@@ -152,7 +170,7 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(ANY)
         .with_retry(once())
-        .with_http_connector(Service::new(transport));
+        .with_http_connector(Service::new(transport, |_| false));
     let built = match (key, variable("GOOGLE_APPLICATION_CREDENTIALS")?) {
         // The crate's error may quote the key.
         (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
@@ -175,13 +193,15 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
 struct Service {
     transport: Transport,
     allows_plain: bool,
+    is_transient: Transient,
 }
 
 impl Service {
-    fn new(transport: &Transport) -> Self {
+    fn new(transport: &Transport, is_transient: Transient) -> Self {
         Self {
             transport: transport.for_identities(),
             allows_plain: false,
+            is_transient,
         }
     }
 
@@ -197,7 +217,7 @@ impl Service {
             .transport
             .exchange(Request::from_parts(head, body), &Pulse::new())
             .await?;
-        if reply.may_pass() {
+        if reply.may_pass() || (self.is_transient)(&reply) {
             return Err(reply.words().into());
         }
         Ok(hyper::Response::builder()
@@ -211,6 +231,7 @@ impl HttpConnector for Service {
         Ok(HttpClient::new(Self {
             transport: self.transport.clone(),
             allows_plain: options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true"),
+            is_transient: self.is_transient,
         }))
     }
 }
