@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
@@ -102,7 +103,7 @@ fn with_flags(problem: Status, flags: &[String]) -> Status {
 
 /// Lets a mounted filesystem have all of a device that is larger: a restored volume may be larger than its snapshot.
 pub(crate) async fn fill(device: &Path, path: &Path, filesystem: &str) -> Result<(), Status> {
-    if filesystem == Filesystem::Btrfs.name() || has_grown(device).unwrap_or(false) {
+    if has_grown(device).unwrap_or(false) {
         grow(device, path, filesystem).await?;
     }
     Ok(())
@@ -116,7 +117,16 @@ fn has_grown(device: &Path) -> io::Result<bool> {
     let mut begin = [0; 2048];
     file.rewind()?;
     file.read_exact(&mut begin)?;
-    Ok(filesystem_bytes(&begin).is_some_and(|bytes| bytes < size.saturating_sub(GROUP_BYTES.min(size / 16))))
+    let bytes: Option<u64> = filesystem_bytes(&begin).or_else(|| btrfs_bytes(&file));
+    Ok(bytes.is_some_and(|bytes| bytes < size.saturating_sub(GROUP_BYTES.min(size / 16))))
+}
+
+/// Its superblock is at 64 KiB, with the magic number at 64 and the size at 112.
+fn btrfs_bytes(device: &File) -> Option<u64> {
+    let mut superblock: [u8; 120] = [0; 120];
+    device.read_exact_at(&mut superblock, 64 << 10).ok()?;
+    let bytes: u64 = u64::from_le_bytes(*superblock.last_chunk()?);
+    superblock[64..].starts_with(b"_BHRfS_M").then_some(bytes)
 }
 
 /// How large a filesystem calls itself in the beginning of its device.
@@ -298,7 +308,11 @@ mod tests {
 
     #[test]
     fn a_filesystem_says_how_large_it_is() {
-        for (program, wanted) in [("mkfs.ext4", 400 << 20), ("mkfs.xfs", 400 << 20)] {
+        for (program, wanted) in [
+            ("mkfs.ext4", 400 << 20),
+            ("mkfs.xfs", 400 << 20),
+            ("mkfs.btrfs", 400 << 20),
+        ] {
             let file = tempfile::NamedTempFile::new().unwrap();
             file.as_file().set_len(wanted).unwrap();
             let ran = std::process::Command::new(program).arg(file.path()).output().unwrap();
