@@ -1,11 +1,13 @@
 //! Group snapshots: crash-consistent snapshots of several volumes. A group's id is the name that all its snapshots share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use cairn_api::control as api;
 use tonic::{Request, Response, Status};
 
-use super::snapshots::{created, told};
+use super::backups::TARGET;
+use super::freeze::{self, FREEZE};
+use super::snapshots::{check_parameters, created, told};
 use super::{ControllerService, required};
 use crate::names;
 use crate::protocol::csi;
@@ -21,6 +23,17 @@ fn group(id: &str, snapshots: &[api::Snapshot]) -> csi::VolumeGroupSnapshot {
         ready_to_use: snapshots_told.iter().all(|snapshot| snapshot.ready_to_use),
         snapshots: snapshots_told,
     }
+}
+
+/// Local snapshots must not pass for the backup that a class asks for.
+fn read_class(parameters: &HashMap<String, String>) -> Result<api::Freeze, Status> {
+    if parameters.contains_key(TARGET) {
+        return Err(Status::invalid_argument(format!(
+            "the group snapshot class has '{TARGET}', but a group snapshot makes no backup: use a BackupSchedule with `together`"
+        )));
+    }
+    check_parameters("group snapshot class", parameters, &[FREEZE])?;
+    freeze::mode(parameters)
 }
 
 impl ControllerService {
@@ -39,7 +52,7 @@ impl ControllerService {
         if volumes.is_empty() {
             return Err(Status::invalid_argument("the source volume ids are missing"));
         }
-        let freeze: api::Freeze = super::freeze::mode(&request.parameters)?;
+        let freeze: api::Freeze = read_class(&request.parameters)?;
         let there = self.group(&id).await?;
         let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
         // The list may be stale: only the meta leader's reply says that a whole group was not frozen.
@@ -149,6 +162,21 @@ impl GroupController for ControllerService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_parameter_of_a_class_is_ignored() {
+        let read = |name: &str| read_class(&[(name.to_owned(), "never".to_owned())].into()).ok();
+        assert_eq!(
+            [
+                "freeze",
+                "csi.storage.k8s.io/volumegroupsnapshot/name",
+                "frieze",
+                "target"
+            ]
+            .map(read),
+            [Some(api::Freeze::Never), Some(api::Freeze::Unspecified), None, None]
+        );
+    }
 
     #[test]
     fn a_lost_member_makes_a_group_incomplete_and_is_no_stranger() {

@@ -1,5 +1,6 @@
 //! CSI snapshots: taken instantly, and restored by cloning ([`super::content`]).
 
+use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -20,6 +21,20 @@ use crate::protocol::csi;
 
 /// Between a volume's name and its snapshot's, in neither of which it can be.
 const MARK: char = '@';
+
+/// Refuses a parameter that would be ignored.
+pub(super) fn check_parameters(class: &str, given: &HashMap<String, String>, valid: &[&str]) -> Result<(), Status> {
+    match given
+        .keys()
+        .find(|name| !name.starts_with(SIDECARS) && !valid.contains(&name.as_str()))
+    {
+        Some(name) => Err(Status::invalid_argument(format!(
+            "the {class} has a parameter '{name}': the valid ones are '{}'",
+            valid.join("', '")
+        ))),
+        None => Ok(()),
+    }
+}
 
 /// Which snapshot: `VOLUME@NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,16 +133,7 @@ impl ControllerService {
     pub(super) async fn make_snapshot(&self, request: &csi::CreateSnapshotRequest) -> Result<csi::Snapshot, Status> {
         let volume = required("source volume id", &request.source_volume_id)?;
         let name = names::volume(required("snapshot's name", &request.name)?);
-        if let Some(parameter) = request
-            .parameters
-            .keys()
-            .find(|name| !name.starts_with(SIDECARS) && ![TARGET, RATE, FREEZE].contains(&name.as_str()))
-        {
-            let reason = format!(
-                "the snapshot class has a parameter '{parameter}': the valid ones are '{FREEZE}', '{TARGET}' and '{RATE}'"
-            );
-            return Err(Status::invalid_argument(reason));
-        }
+        check_parameters("snapshot class", &request.parameters, &[FREEZE, TARGET, RATE])?;
         let freeze: api::Freeze = super::freeze::mode(&request.parameters)?;
         let bytes_per_s: Option<u64> = backups::rate(&request.parameters)?;
         if let Some(target) = request.parameters.get(TARGET) {
