@@ -18,7 +18,10 @@ pub(crate) async fn status(context: &Context) -> Result<(), CliError> {
 }
 
 async fn keys(context: &Context, what: &str, everywhere: bool) -> Result<control::KeyStatus, CliError> {
-    let request = control::GetKeyStatusRequest { everywhere };
+    let request = control::GetKeyStatusRequest {
+        everywhere,
+        before_restart: false,
+    };
     let asked = context.engines.call(what, async |client| {
         client.get_key_status(request).await.map(Response::into_inner)
     });

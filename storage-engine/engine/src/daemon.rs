@@ -382,7 +382,12 @@ fn spawn(
     tasks.spawn_boxed(data::serve(Arc::clone(engine), listeners.data));
     tasks.spawn_boxed(certificate::keep(Arc::clone(engine)));
     let keeping = Arc::clone(engine);
-    tasks.spawn_boxed(async move { keeping.keys.keep_tokens().await });
+    tasks.spawn_boxed(async move {
+        tokio::join!(
+            keeping.keys.keep_tokens(),
+            keeping.keys.keep_checking(|| keeping.meta.view())
+        );
+    });
     let tcp: Option<(TcpListener, NbdTls)> = listeners.nbd.map(|listener| (listener, listeners.nbd_tls));
     let tunnels = nbd::spawn(engine, &mut tasks, tcp, listeners.nbd_socket);
     let forwarded = iscsi::spawn(engine, &mut tasks, listeners.iscsi);

@@ -151,3 +151,25 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     ensure!(versions(&cluster)? == [(3, 1)], "{:?}", versions(&cluster)?);
     Ok(())
 }
+
+#[test]
+fn a_node_is_not_drained_while_it_could_not_open_its_volume_again() -> Result<()> {
+    let cluster: Cluster = keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
+    keys::create_encrypted(&cluster, VOLUME, 1 << 20)?;
+    // At most one of the two leads the meta group.
+    let open = |engine: usize| Client::connect(&cluster.engines[engine].nbd_unix(), "v,access=read");
+    let _clients: [Client; 2] = [open(0)?, open(1)?];
+    fs::remove_file(keys::path(cluster.dir()))?;
+    for node in ["a", "b"] {
+        wait::until("the drain names the volume", TIMEOUT, || {
+            let said: String = cluster.run(&["node", "drain", node, "--no-wait"])?.text();
+            cluster.json(&["node", "return", node])?;
+            ensure!(said.contains("could not open volume 'v' again"), "{said}");
+            Ok(())
+        })?;
+    }
+    stalls::ok(|| cluster.cairn().args(["node", "drain", "c"]))?;
+    cluster.json(&["node", "return", "c"])?;
+    keys::write(cluster.dir(), 1)?;
+    stalls::ok(|| cluster.cairn().args(["node", "drain", "a"])).map(drop)
+}

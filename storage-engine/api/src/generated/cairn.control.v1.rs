@@ -1439,6 +1439,9 @@ pub struct GetKeyStatusRequest {
     /// Also queries the other engines.
     #[prost(bool, tag = "1")]
     pub everywhere: bool,
+    /// Only checks that this engine could open its open volumes again after a restart, and returns `restart_obstacle`.
+    #[prost(bool, tag = "2")]
+    pub before_restart: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1460,6 +1463,9 @@ pub struct KeyStatus {
     /// Reports from the other engines that responded. Empty unless `everywhere` was set.
     #[prost(message, repeated, tag = "6")]
     pub others: ::prost::alloc::vec::Vec<EngineMasterKeys>,
+    /// Why the key of an open volume cannot be unwrapped now. Empty unless `before_restart` was set.
+    #[prost(string, tag = "7")]
+    pub restart_obstacle: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]

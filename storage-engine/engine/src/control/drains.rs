@@ -9,6 +9,7 @@ use cairn_catalogue::{Domain, DrainRequest, MaintenanceCommand};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
+use super::encryption;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
 use crate::peers::{feature_gates, lookup, observe};
@@ -70,6 +71,17 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
     } else {
         engine.meta.execute(&command.into()).await?;
     }
+    approve(engine, id, &asked).await
+}
+
+async fn approve(engine: &Arc<Engine>, id: NodeId, asked: &api::DrainNodeRequest) -> Result<api::Drain, Status> {
+    // Before the replicas are observed, since a key service may take seconds. A retired node is not restarted.
+    let obstacle: Option<String> = match engine.meta.view().nodes.get(&id) {
+        Some(node) if !node.drain.is_permitted && !node.drain.retires() => {
+            encryption::restart_obstacle(engine, node).await
+        }
+        _ => None,
+    };
     // A permit that is due is committed, and then judged like one that was there.
     loop {
         let catalogue = engine.meta.view();
@@ -81,7 +93,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
                 .lock_planner()
                 .await
                 .permit(&catalogue, &seen, node, &asked.holder, engine.planning.now());
-        let reason: String = match permit {
+        let reason: String = match obstacle.clone().map_or(permit, Permit::Withheld) {
             Permit::Granted => String::new(),
             Permit::Withheld(reason) => reason,
             Permit::Due(command) => match engine.meta.execute(&command).await {

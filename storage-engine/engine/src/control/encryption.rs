@@ -10,7 +10,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::reason::Reason;
 use cairn_api::state::Operation;
 use cairn_catalogue::commands::encryption::WantedEncryption;
-use cairn_catalogue::{Catalogue, Command, ServiceKind, VolumeRecord, WrappedKey};
+use cairn_catalogue::{Catalogue, Command, NodeRecord, ServiceKind, VolumeRecord, WrappedKey};
 use cairn_crypto::Owner;
 use tonic::Status;
 
@@ -182,11 +182,44 @@ fn in_use(catalogue: &Catalogue) -> MasterKeys {
     keys
 }
 
+/// Serves `GetKeyStatus`.
+pub(super) async fn status(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Result<api::KeyStatus, Status> {
+    if !request.before_restart {
+        return survey(engine, request).await;
+    }
+    let obstacle: Option<String> = engine.keys.restart_obstacle(&engine.meta.view(), OTHERS_TIMEOUT).await;
+    Ok(api::KeyStatus {
+        restart_obstacle: obstacle.unwrap_or_default(),
+        ..Default::default()
+    })
+}
+
+/// Why a node's restart would cost it an open volume. One that does not answer, or is of an earlier release, raises no objection.
+pub(super) async fn restart_obstacle(engine: &Engine, node: &NodeRecord) -> Option<String> {
+    if node.id == engine.node() {
+        return engine.keys.restart_obstacle(&engine.meta.view(), OTHERS_TIMEOUT).await;
+    }
+    if in_use(&engine.meta.view()).is_empty() || engine.planning.unreachable().contains(&node.id) {
+        return None;
+    }
+    let mut client = engine.channels.client(&node.control_address).ok()?;
+    let asked = client.get_key_status(api::GetKeyStatusRequest {
+        everywhere: false,
+        before_restart: true,
+    });
+    let reply: api::KeyStatus = tokio::time::timeout(OTHERS_TIMEOUT * 4 / 3, asked)
+        .await
+        .ok()?
+        .ok()?
+        .into_inner();
+    Some(reply.restart_obstacle).filter(|why| !why.is_empty())
+}
+
 /// The key services as they are reached from here, and what volumes depend on.
-pub(super) async fn status(engine: &Arc<Engine>, everywhere: bool) -> Result<api::KeyStatus, Status> {
+async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Result<api::KeyStatus, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_soon(engine).await?;
-    let others = match everywhere {
+    let others = match request.everywhere {
         true => ask_others(engine, &catalogue).await,
         false => Vec::new(),
     };
@@ -247,6 +280,7 @@ pub(super) async fn status(engine: &Arc<Engine>, everywhere: bool) -> Result<api
         keys: uses,
         kept_volumes,
         others,
+        restart_obstacle: String::new(),
     })
 }
 
@@ -257,7 +291,7 @@ async fn ask_others(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::Eng
     let asked: Vec<_> = clients
         .map(|mut client| {
             spawn_boxed(async move {
-                let request = api::GetKeyStatusRequest { everywhere: false };
+                let request = api::GetKeyStatusRequest::default();
                 tokio::time::timeout(OTHERS_TIMEOUT, client.get_key_status(request)).await
             })
         })

@@ -256,8 +256,9 @@ impl Control for ControlService {
     }
 
     async fn get_key_status(&self, request: Request<api::GetKeyStatusRequest>) -> Reply<api::KeyStatus> {
-        let everywhere = request.into_inner().everywhere;
-        encryption::status(&self.engine, everywhere).await.map(Response::new)
+        encryption::status(&self.engine, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn create_snapshot(&self, request: Request<api::CreateSnapshotRequest>) -> Reply<api::Snapshot> {

@@ -8,6 +8,7 @@
 //! into the gateway's cipher; and while it is wrapped for a clone, or rewrapped and verified. It is zeroed each time. A key service's
 //! response is zeroed as soon as it is decoded, but the HTTP library's own buffers are not.
 
+mod check;
 mod config;
 mod file;
 mod http;

@@ -133,7 +133,7 @@ impl Keyring {
         self.counted(wrapped)
     }
 
-    async fn data_key(&self, owner: Owner, wrapped: &WrappedKey) -> Result<DataKey, KeyError> {
+    pub(super) async fn data_key(&self, owner: Owner, wrapped: &WrappedKey) -> Result<DataKey, KeyError> {
         let secret = self.of_kind(wrapped.service)?.unwrap(wrapped).await;
         let envelope = Envelope::from_bytes(self.counted(secret)?);
         envelope
@@ -153,6 +153,12 @@ impl Keyring {
         opened.retain(|_, cipher| cipher.strong_count() > 0);
         opened.insert(owner.volume, Arc::downgrade(&cipher));
         Ok(cipher)
+    }
+
+    pub(super) fn is_open(&self, volume: GroupId) -> bool {
+        self.opened()
+            .get(&volume)
+            .is_some_and(|cipher| cipher.strong_count() > 0)
     }
 
     fn opened(&self) -> MutexGuard<'_, BTreeMap<GroupId, Weak<VolumeCipher>>> {

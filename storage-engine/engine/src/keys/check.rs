@@ -1,0 +1,70 @@
+//! Tries master keys before they are needed. An open volume needs no key service, so a lost key would show only after a restart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_catalogue::{Catalogue, ServiceKind, VolumeRecord, WrappedKey};
+use cairn_crypto::Owner;
+
+use super::Keyring;
+
+/// Well within the five minutes for which a failed request keeps its alert.
+const PAUSE: Duration = Duration::from_secs(60);
+/// Key services charge for requests. With more versions in use, they take turns.
+const TRIES_MAX: usize = 8;
+
+/// A wrapped key, with its owner and the name of its volume.
+type Sample<'a> = (Owner, &'a WrappedKey, &'a str);
+
+/// One for each version of a master key that these volumes use.
+fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> Vec<Sample<'_>> {
+    let mut all: BTreeMap<(ServiceKind, &str, u32), Sample<'_>> = BTreeMap::new();
+    for volume in catalogue.volumes.values().filter(|own| !own.hidden && !own.deleting) {
+        if let Some((cluster, key)) = catalogue.cluster.as_ref().zip(volume.encryption.as_ref())
+            && is_meant(volume)
+        {
+            let owner: Owner = Owner {
+                cluster: cluster.id,
+                volume: volume.group,
+            };
+            all.insert((key.service, &key.key_name, key.version), (owner, key, &volume.name));
+        }
+    }
+    all.into_values().collect()
+}
+
+impl Keyring {
+    /// Runs until it is dropped. It stays at a key that fails, so that the failed requests keep the alert up.
+    pub async fn keep_checking(&self, view: impl Fn() -> Arc<Catalogue>) {
+        let mut next: usize = 0;
+        while !self.services().is_empty() {
+            tokio::time::sleep(PAUSE).await;
+            let catalogue: Arc<Catalogue> = view();
+            let all: Vec<Sample<'_>> = samples(&catalogue, |_| true);
+            for _ in 0..all.len().min(TRIES_MAX) {
+                let (owner, key, volume): Sample<'_> = all[next % all.len()];
+                if let Err(error) = self.data_key(owner, key).await {
+                    tracing::warn!(volume, %error, "this engine could not open an encrypted volume now");
+                    break;
+                }
+                next += 1;
+            }
+        }
+    }
+
+    /// Why a volume that is open here could not be opened again.
+    pub async fn restart_obstacle(&self, catalogue: &Catalogue, timeout: Duration) -> Option<String> {
+        for (owner, key, volume) in samples(catalogue, |volume| self.is_open(volume.group)) {
+            let why: String = match tokio::time::timeout(timeout, self.data_key(owner, key)).await {
+                Ok(Ok(_)) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the key service does not answer".to_owned(),
+            };
+            return Some(format!(
+                "its engine could not open volume '{volume}' again after a restart: {why}"
+            ));
+        }
+        None
+    }
+}
