@@ -277,6 +277,9 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets, backupschedules]
+    verbs: [list]
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
@@ -425,6 +428,11 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
+  # The diagnosis says when their pods are not ready.
+  - apiGroups: [apps]
+    resources: [deployments]
+    resourceNames: [cairn-backup, cairn-csi-controller]
+    verbs: [get]
   # The engines' joint owners: deleting one of them stops no engine.
   - apiGroups: [apps]
     resources: [deployments]
@@ -892,6 +900,8 @@ spec:
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/cairn-operator, run]
           env:
+            - {name: CAIRN_BACKUP_HOURS_MAX, value: "48"}
+            - {name: CAIRN_VERIFIED_HOURS_MAX, value: "216"}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}
