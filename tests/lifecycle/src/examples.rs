@@ -41,6 +41,7 @@ pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {
     let all = [(West, Create), (West, Write)].iter().chain(example);
     let step = |(index, &(site, operation)): (u32, &(Site, Operation))| match operation {
         Write => Step::new(site, operation, "v", 7 * index),
+        Clone => Step::new(site, operation, "v", 0).to("w"),
         // Without a lease, which a forced promotion would wait for.
         CopyCreate if example.contains(&(East, ForcePromote)) => Step::new(site, operation, "v", 1),
         _ => Step::new(site, operation, "v", 0),

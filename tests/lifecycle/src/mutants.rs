@@ -10,26 +10,44 @@ use anyhow::{Result, ensure};
 use cairn_support::{apt, cargo, root, target_dir};
 use cairn_tests::{Binaries, Tool};
 
+use crate::examples;
+use crate::step::Operation::{self, *};
+use crate::step::Site::{East, West};
+use crate::step::{Site, Step};
+
 const PROGRAMS: [&str; 2] = ["cairn-engine", "cairn"];
 
 /// A name, a file below `storage-engine`, an expression that occurs once in it, and its wrong replacement.
 type Mutant = [&'static str; 4];
 
+/// Each with a short sequence that reaches it, in the form of [`crate::examples`].
 #[rustfmt::skip]
-const MUTANTS: &[Mutant] = &[
-    ["standby-gets-no-settings", "backup/worker/src/replication/standby.rs", "sender != cluster.id() || marks::is_empty(&volume)", "false"],
-    ["standby-is-plaintext", "backup/worker/src/replication/site.rs", "volume.encryption.is_some()", "false"],
-    ["restore-gets-no-settings", "backup/worker/src/settings.rs", "read(&subject.labels)", "None"],
-    ["clone-gets-no-settings", "engine/src/control/inheritance.rs", "inherited_by_clone(&catalogue, base)", "VolumeSpec::default()"],
-    ["quota-refuses-own-step", "engine/src/control/exempt.rs", "actor == Actor::Cairn", "false"],
-    ["export-survives-rewrite", "engine/src/control/rewrite.rs", "sharing::commit(engine, volume.group, SharingChange::Export(None)).await",
+const MUTANTS: &[(Mutant, &[(Site, Operation)])] = &[
+    (["standby-gets-no-settings", "backup/worker/src/replication/standby.rs", "sender != cluster.id() || marks::is_empty(&volume)", "false"],
+        &[(West, Limit), (West, CopyCreate), (West, Round), (East, Round)]),
+    (["standby-is-plaintext", "backup/worker/src/replication/site.rs", "volume.encryption.is_some()", "false"],
+        &[(West, DeleteNow), (West, CreateEncrypted), (West, CopyCreate), (West, Round), (East, Round)]),
+    (["restore-gets-no-settings", "backup/worker/src/settings.rs", "read(&subject.labels)", "None"],
+        &[(West, Limit), (West, BackUp), (East, Restore)]),
+    (["clone-gets-no-settings", "engine/src/control/inheritance.rs", "inherited_by_clone(&catalogue, base)", "VolumeSpec::default()"],
+        &[(West, ProtectBin), (West, Clone)]),
+    (["quota-refuses-own-step", "engine/src/control/exempt.rs", "actor == Actor::Cairn", "false"],
+        &[(West, SetTenant), (West, CopyCreate), (West, Round), (East, Round), (West, SetQuota), (West, Demote), (West, Promote)]),
+    (["export-survives-rewrite", "engine/src/control/rewrite.rs", "sharing::commit(engine, volume.group, SharingChange::Export(None)).await",
         "return Ok(())"],
-    ["half-round-is-complete", "engine/src/peers/volume_state.rs", "round.id.get() < rewrite?.next_snapshot", "false"],
-    ["any-volume-joins-copy", "backup/worker/src/replication/site.rs", "admit(volume, Operation::JoinCopy)", "Ok(())"],
-    ["diverged-writes-are-dropped", "backup/core/src/replication/follow.rs", "Mutation::DivergenceDropped.is_on()", "true"],
-    ["release-keeps-fence", "backup/core/src/replication/release.rs", "site.unfence(volume, token)", "Ok(())"],
-    ["snapshots-stay-in-bin", "catalogue/src/commands/bin.rs", "own.binned == Some(binned)", "false"],
-    ["encrypted-volume-is-binned", "engine/src/control/bin.rs", "volume.encryption.is_some()", "false"],
+        &[(West, CopyCreate), (West, Round), (East, Round), (West, Export), (East, ForcePromote), (East, Write), (East, Round), (West, Round)]),
+    (["half-round-is-complete", "engine/src/peers/volume_state.rs", "round.id.get() < rewrite?.next_snapshot", "false"],
+        &[(West, CopyCreate), (West, Round), (East, Round), (West, Write), (West, Round), (East, StalledRound), (East, Snapshot)]),
+    (["any-volume-joins-copy", "backup/worker/src/replication/site.rs", "admit(volume, Operation::JoinCopy)", "Ok(())"],
+        &[(West, Sleep), (West, CopyCreate)]),
+    (["diverged-writes-are-dropped", "backup/core/src/replication/follow.rs", "Mutation::DivergenceDropped.is_on()", "true"],
+        &[(West, CopyCreate), (West, Round), (East, Round), (West, Write), (East, ForcePromote), (East, Write), (East, Round), (West, Round)]),
+    (["release-keeps-fence", "backup/core/src/replication/release.rs", "site.unfence(volume, token)", "Ok(())"],
+        &[(West, CopyCreate), (West, Round), (East, Round), (East, Release)]),
+    (["snapshots-stay-in-bin", "catalogue/src/commands/bin.rs", "own.binned == Some(binned)", "false"],
+        &[(West, Snapshot), (West, DeleteForce), (West, Undelete)]),
+    (["encrypted-volume-is-binned", "engine/src/control/bin.rs", "volume.encryption.is_some()", "false"],
+        &[(East, CreateEncrypted), (East, Delete)]),
 ];
 
 fn mutate(source: &str, [name, file, right, wrong]: &Mutant) -> Result<String> {
@@ -48,8 +66,10 @@ fn path_of(tree: &Path, [_, file, ..]: &Mutant) -> PathBuf {
     tree.join("storage-engine").join(file)
 }
 
-/// Each mistake's name and programs.
-pub(crate) fn build() -> Result<Vec<(&'static str, Binaries)>> {
+/// A mistake's name, programs and short sequence.
+pub(crate) type Built = (&'static str, Binaries, Vec<Step>);
+
+pub(crate) fn build() -> Result<Vec<Built>> {
     apt::ensure(&[apt::RSYNC])?;
     let tree: PathBuf = target_dir().join("lifecycle/mutants");
     let target: PathBuf = tree.join("target");
@@ -63,7 +83,7 @@ pub(crate) fn build() -> Result<Vec<(&'static str, Binaries)>> {
         "--exclude=target/",
     ]);
     copy.arg(root().join("")).arg(&tree).ok()?;
-    for mutant in MUTANTS {
+    for (mutant, _) in MUTANTS {
         let path: PathBuf = path_of(&tree, mutant);
         fs::write(&path, mutate(&fs::read_to_string(&path)?, mutant)?)?;
     }
@@ -74,12 +94,12 @@ pub(crate) fn build() -> Result<Vec<(&'static str, Binaries)>> {
             .env("CARGO_TARGET_DIR", &target)
             .args(cargo::development_args(&PROGRAMS)),
     )?;
-    let install = |[name, ..]: &Mutant| -> Result<(&'static str, Binaries)> {
+    let install = |([name, ..], known): &(Mutant, &[(Site, Operation)])| -> Result<Built> {
         fs::create_dir(tree.join(name))?;
         for program in PROGRAMS {
             fs::hard_link(target.join("debug").join(program), tree.join(name).join(program))?;
         }
-        Ok((name, Binaries::in_dir(&tree.join(name))?))
+        Ok((name, Binaries::in_dir(&tree.join(name))?, examples::steps(known)))
     };
     MUTANTS.iter().map(install).collect()
 }
@@ -90,7 +110,7 @@ mod tests {
 
     #[test]
     fn every_mistake_has_its_place_in_the_source() {
-        for mutant in MUTANTS {
+        for (mutant, _) in MUTANTS {
             mutate(&fs::read_to_string(path_of(root(), mutant)).unwrap(), mutant).unwrap();
         }
     }

@@ -50,8 +50,9 @@ pub(crate) struct Options {
     /// First replay the fixed examples.
     #[arg(long)]
     examples: bool,
-    /// Build the programs with seeded mistakes, and try the seeds on each until one catches it.
-    #[arg(long, conflicts_with = "examples")]
+    /// Build the programs with seeded mistakes, and try the seeds on each until one catches it. With --examples, a short sequence
+    /// that was written for the mistake comes first.
+    #[arg(long)]
     mutants: bool,
     /// How many shorter sequences to try for each new kind of finding.
     #[arg(long, value_name = "RUNS", default_value_t = 40)]
@@ -117,15 +118,26 @@ fn check_examples(binaries: &Binaries, timeout: Duration) -> Result<()> {
 
 /// A finding counts only if the right programs pass the same steps.
 fn catch_mutants(right: &Binaries, options: &Options) -> Result<()> {
-    let catch = |(name, wrong): (&'static str, Binaries)| -> Result<Option<&str>> {
-        for seed in options.seeds() {
-            let trial: Trial = try_seed(&wrong, options, seed)?;
+    let catch = |(name, wrong, known): mutants::Built| -> Result<Option<&str>> {
+        for seed in options
+            .examples
+            .then_some(None)
+            .into_iter()
+            .chain(options.seeds().map(Some))
+        {
+            let (by, trial): (String, Trial) = match seed {
+                None => (
+                    "its example".to_owned(),
+                    Trial::replay(&wrong, Duration::from_secs(options.timeout), &known)?,
+                ),
+                Some(seed) => (format!("seed {seed}"), try_seed(&wrong, options, seed)?),
+            };
             if let Some(finding) = trial.findings.first()
                 && Trial::replay(right, trial.world.timeout, &trial.steps[..finding.steps])?
                     .findings
                     .is_empty()
             {
-                println!("{name} is caught by seed {seed}: {finding}");
+                println!("{name} is caught by {by}: {finding}");
                 return Ok(None);
             }
         }

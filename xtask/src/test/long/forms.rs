@@ -63,7 +63,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Lifecycle, "lifecycle", Program(LIFECYCLE, &["lifecycle", "--seeds", "200"]))
         .fresh_seed("--start").needs(&[Clients]).starts(WITH_DRIVER),
-    form(Part::Lifecycle, "lifecycle-mutants", Program(LIFECYCLE, &["lifecycle", "--mutants", "--seeds", "200"])).needs(&[Clients]).starts(WITH_DRIVER),
+    form(Part::Lifecycle, "lifecycle-mutants", Program(LIFECYCLE, &["lifecycle", "--mutants", "--examples"])).needs(&[Clients]).starts(WITH_DRIVER),
     form(Part::Sim, "sim", Simulator(&["--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-control-plane", Simulator(&["--control-plane", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-aged", Simulator(&["--aged", "--minutes", "60"])).fresh_seed("--start"),
