@@ -26,12 +26,15 @@ use crate::peers::{feature_gates, route, volume_state};
 use crate::state::Engine;
 
 /// A creation or a restore could not be completed in the bin.
-fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, seconds: u64) -> Option<Binned> {
+fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, seconds: u64) -> Option<Binned> {
     let now: u64 = now_unix_s();
     // The backup of a volume that sleeps or wakes stays for as long as the volume is in the bin.
     let is_complete: bool = volume_state::of(catalogue, volume, &Survey::default()).content != Content::Restoring;
     // The catalogue undeletes a snapshot with its volume if their times are equal, so separate deletions must differ.
-    let taken: BTreeSet<Binned> = catalogue.bin_of(volume.group).map(|(binned, _)| binned).collect();
+    let others = catalogue
+        .bin_of(volume.group)
+        .filter(|(_, item)| item.snapshot.is_some() != is_snapshot);
+    let taken: BTreeSet<Binned> = others.map(|(binned, _)| binned).collect();
     (now + seconds..)
         .map(|until_unix_s| Binned {
             deleted_unix_s: now,
@@ -42,14 +45,19 @@ fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, seconds: u64) -> Optio
 }
 
 /// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
-pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Binned> {
+pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool) -> Option<Binned> {
     let default: u64 = if volume.encryption.is_some() {
         0
     } else {
         engine.config.bin_retention_s
     };
-    stay_for(catalogue, volume, volume.policy.protection.bin_s.unwrap_or(default))
-        .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
+    stay_for(
+        catalogue,
+        volume,
+        is_snapshot,
+        volume.policy.protection.bin_s.unwrap_or(default),
+    )
+    .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
 }
 
 /// For a volume that must not be deleted otherwise.
@@ -62,7 +70,7 @@ pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Res
     ];
     choices
         .into_iter()
-        .find_map(|seconds| stay_for(&catalogue, volume, seconds))
+        .find_map(|seconds| stay_for(&catalogue, volume, false, seconds))
         .ok_or_else(|| {
             Status::failed_precondition("it cannot go to the bin while it is being created, restored or deleted")
         })

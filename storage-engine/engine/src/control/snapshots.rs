@@ -170,7 +170,7 @@ pub(super) async fn delete(
         )));
     }
     let binned: Option<Binned> =
-        bin::stay(engine, &catalogue, volume).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
+        bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
     // A member of a copy needs its last complete round when it is undeleted, and that need not be its newest.
     let binned: Option<Binned> = volume.binned.filter(|_| record.owner() == Owner::Round).or(binned);
     let command: Command = match binned {

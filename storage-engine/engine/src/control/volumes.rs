@@ -87,7 +87,7 @@ pub(super) async fn delete(
     let binned: Option<Binned> = if must_bin {
         Some(bin::required_stay(engine, &volume).await?)
     } else {
-        bin::stay(engine, &catalogue, &volume).filter(|_| !request.now)
+        bin::stay(engine, &catalogue, &volume, false).filter(|_| !request.now)
     };
     if !volume.deleting {
         if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
