@@ -19,6 +19,8 @@ use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for a leader. Leadership follows a new client, and a refusal then would advise force against that client.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -145,7 +147,12 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
     if !volume.has_majority() {
         return Ok(());
     }
-    let survey = survey::survey(engine, catalogue, Some(volume)).await;
+    let deadline: Instant = Instant::now() + ELECTION_TIMEOUT;
+    let mut survey: survey::Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    while survey::leader_of(volume, &survey).is_none() && Instant::now() < deadline {
+        tokio::time::sleep(PAUSE * 5).await;
+        survey = survey::survey(engine, catalogue, Some(volume)).await;
+    }
     let message = survey::describe(catalogue, volume, &survey);
     if message.leader.is_empty() {
         return Err(Reason::NeedsForce.refusal(format!(
