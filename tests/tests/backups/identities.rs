@@ -101,7 +101,7 @@ impl Platform {
         Ok(platform)
     }
 
-    /// The first request since [`Self::take`] finds it busy.
+    /// The first two requests since [`Self::take`] find it busy. Adding an S3 target survives one failure anyway.
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
         let mut reader = BufReader::new(stream);
         let head: Vec<String> = (&mut reader)
@@ -115,7 +115,7 @@ impl Platform {
         let mut request: String = head.join("\n") + "\n\n";
         reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        let (status, body): (u16, String) = if requests.is_empty() {
+        let (status, body): (u16, String) = if requests.len() < 2 {
             busy(&request)
         } else {
             answer(&request)
@@ -235,7 +235,7 @@ fn a_target_with_an_identity_keeps_no_key_and_renews_its_credentials() -> Result
         platform.take();
         let strangers: String = format!("{pod} AWS_ACCESS_KEY_ID=other AWS_SECRET_ACCESS_KEY=wrong");
         platform.backup(cluster, &strangers, "create data --to vault").ok()?;
-        ensure!(platform.take().len() > 2, "expired credentials were not renewed");
+        ensure!(platform.take().len() > 3, "expired credentials were not renewed");
         platform.backup(cluster, &pod, "verify vault/data").ok().map(drop)
     })
 }

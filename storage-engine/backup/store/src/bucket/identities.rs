@@ -20,7 +20,7 @@ use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 
 use super::credentials::{Identity, filled};
 use super::proxy::is_loopback;
-use super::reply::Reply;
+use super::reply::{Reply, child, text};
 use super::transfer::{AnyError, Pulse};
 use super::transport::Transport;
 
@@ -115,7 +115,11 @@ fn is_transient_at_aws(reply: &Reply) -> bool {
         "Throttling",
         "ThrottlingException",
     ];
-    reply.status == 400 && codes.contains(&reply.code().as_str())
+    // Unlike S3, it wraps the error in another element.
+    reply.document().is_some_and(|document| {
+        let code: Option<&str> = child(document.root_element(), "Error").and_then(|error| text(error, "Code"));
+        reply.status == 400 && code.is_some_and(|code| codes.contains(&code))
+    })
 }
 
 pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
