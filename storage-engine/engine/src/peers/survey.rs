@@ -12,6 +12,7 @@ use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::ReplicaReport;
 use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
+use cairn_core::membership::generation_of;
 use tonic::{Response, Status};
 
 use super::convert;
@@ -43,6 +44,26 @@ impl Survey {
             self.holders.insert(status.holder.clone(), status.holder_name.clone());
         }
         self.replicas.insert(replica, status);
+    }
+
+    /// A new leader may not have applied the last attachment yet, though its predecessor has acknowledged it. So a leader is given the
+    /// newest one that any of these replicas of its volume has applied.
+    fn share_attachment(&mut self, replicas: &[ReplicaId]) {
+        let statuses = replicas.iter().filter_map(|replica| self.replicas.get(replica));
+        let Some(newest) = statuses.max_by_key(|status| status.epoch) else {
+            return;
+        };
+        let (epoch, holder): (u64, String) = (newest.epoch, newest.holder.clone());
+        for replica in replicas {
+            if let Some(status) = self.replicas.get_mut(replica)
+                && status.role == MemberRole::Leader
+                && status.epoch < epoch
+                && generation_of(status.epoch) == generation_of(epoch)
+            {
+                (status.epoch, status.holder) = (epoch, holder.clone());
+                status.holder_name = self.holders.get(&holder).cloned().unwrap_or_default();
+            }
+        }
     }
 
     /// Whether the replica's engine answers, and its disk has it and does not hang.
@@ -418,6 +439,7 @@ async fn ask_each(
         ));
     }
     let mut survey = Survey::default();
+    let mut by_volume: BTreeMap<u64, Vec<ReplicaId>> = BTreeMap::new();
     for (node, answer) in asked {
         match answer.await {
             Ok(Ok(reply)) => {
@@ -428,6 +450,10 @@ async fn ask_each(
                 for replica in reply.replicas {
                     if let Some(status) = replica.status {
                         survey.add(ReplicaId(replica.replica_id), status);
+                        by_volume
+                            .entry(replica.volume_id)
+                            .or_default()
+                            .push(ReplicaId(replica.replica_id));
                     }
                 }
             }
@@ -435,6 +461,9 @@ async fn ask_each(
             Err(error) => tracing::error!(%node, %error, "asking an engine for its replicas failed"),
         }
     }
+    by_volume
+        .values()
+        .for_each(|replicas| survey.share_attachment(replicas));
     survey
 }
 
@@ -607,6 +636,23 @@ mod tests {
             role: role.to_owned(),
             term,
             ..api::ReplicaStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_new_leader_does_not_bring_an_ended_attachment_back() {
+        for (others_epoch, holder) in [(2, "old"), (4, "")] {
+            let mut survey: Survey = Survey::default();
+            for (replica, role, epoch, holder) in [(1, "leader", 3, "old"), (2, "follower", others_epoch, "")] {
+                let told: api::ReplicaStatus = api::ReplicaStatus {
+                    epoch,
+                    holder: holder.to_owned(),
+                    ..status(role, 7)
+                };
+                survey.add(ReplicaId(replica), told);
+            }
+            survey.share_attachment(&[1, 2].map(ReplicaId));
+            assert_eq!(survey.replicas[&ReplicaId(1)].holder, holder);
         }
     }
 
