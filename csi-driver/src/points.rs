@@ -8,6 +8,7 @@ use tonic::Status;
 
 use crate::engine::{Client, Engines};
 use crate::protocol::csi::NodePublishVolumeRequest;
+use crate::protocol::csi::volume_capability::access_mode::Mode;
 
 /// The class parameter, and the key in a volume's context.
 pub(crate) const RECOVERY_POINTS: &str = "recoveryPoints";
@@ -16,7 +17,13 @@ const POD_UID: &str = "csi.storage.k8s.io/pod.uid";
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn before_pod(engines: &Engines, publish: &NodePublishVolumeRequest) -> Result<(), Status> {
-    let Some(pod) = publish.volume_context.get(POD_UID).filter(|_| !publish.readonly) else {
+    let mode: Option<Mode> = publish
+        .volume_capability
+        .as_ref()
+        .and_then(|own| Some(own.access_mode?.mode()));
+    let only_reads: bool =
+        publish.readonly || matches!(mode, Some(Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly));
+    let Some(pod) = publish.volume_context.get(POD_UID).filter(|_| !only_reads) else {
         return Ok(());
     };
     let request: CreatePointRequest = CreatePointRequest {

@@ -66,6 +66,12 @@ pub struct QuotaArgs {
     /// Size times replicas, in all pools or in one; repeatable
     #[arg(long, value_name = "[POOL=]SIZE", value_parser = parse_capacity)]
     pub capacity: Vec<(String, Ceiling)>,
+    /// The only pools that its volumes may be created in or moved to
+    #[arg(long, value_name = "POOLS", value_delimiter = ',')]
+    pub allowed_pools: Vec<String>,
+    /// Allow every pool again
+    #[arg(long, conflicts_with = "allowed_pools")]
+    pub all_pools: bool,
 }
 
 /// What a usage report has a row for.

@@ -14,7 +14,7 @@ const PURGED_MAX: usize = 50;
 /// With the name of a volume or of its PVC: the volume and its snapshots.
 async fn entries(context: &Context, name: Option<&str>) -> Result<Vec<BinEntry>, CliError> {
     let listed = context.engines.call("cannot list the bin", async |client| {
-        client.list_bin(ListBinRequest {}).await
+        client.list_bin(ListBinRequest::default()).await
     });
     let mut entries: Vec<BinEntry> = listed.await?.into_inner().entries;
     entries.retain(|own| context.shows(Some(&own.claim)));

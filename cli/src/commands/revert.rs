@@ -2,7 +2,7 @@
 
 use cairn_api::control::{self, RevertPlan, RevertProgress};
 use cairn_api::features::Feature;
-use cairn_api::history::{Point, REVERT_HOLDER, Rollout};
+use cairn_api::history::{Point, REVERT_HOLDER, Rollout, UNDO_PREFIX};
 use cairn_api::labels::ROLLOUT;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
@@ -150,7 +150,35 @@ async fn show(context: &Context, volume: &control::Volume) -> Result<(), CliErro
         .show(&VolumeView::new(volume, &context.node_names().await))
 }
 
+/// For a reservation that no operator is left to end.
+async fn end_reservation(context: &Context, name: &str, record: &control::RevertRecord) -> Result<(), CliError> {
+    let request: control::ProtectVolumeRequest = control::ProtectVolumeRequest {
+        name: name.to_owned(),
+        revert: Some(control::RevertRecord {
+            uid: record.uid.clone(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let ended = context.engines.call("cannot end the reservation", async |client| {
+        client.protect_volume(request.clone()).await
+    });
+    let volume: control::Volume = ended.await?.into_inner();
+    remark(&format!(
+        "warning: the volume is no longer reserved for {}. Its volumes may be of different times: each that has a snapshot {UNDO_PREFIX}{} was reverted",
+        record.request, record.uid
+    ));
+    show(context, &volume).await
+}
+
 async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
+    let volume: control::Volume = context.volume(name).await?;
+    if let Some(record) = volume
+        .reservation()
+        .filter(|_| !volume.leader.is_empty() && volume.attached_to.is_empty())
+    {
+        return end_reservation(context, name, record).await;
+    }
     let request: control::CancelRevertRequest = control::CancelRevertRequest {
         name: name.to_owned(),
         recorded: false,

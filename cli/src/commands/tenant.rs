@@ -42,6 +42,11 @@ fn changed(mut own: api::Quota, args: &QuotaArgs) -> api::Quota {
             None => own.limits.remove(&resource),
         };
     }
+    if args.all_pools || !args.allowed_pools.is_empty() {
+        own.allowed_pools = (!args.all_pools).then(|| api::PoolNames {
+            names: args.allowed_pools.clone(),
+        });
+    }
     own.default_iops = args.default_iops.map_or(own.default_iops, |new| new.0.unwrap_or(0));
     own.default_bytes_per_s = args
         .default_bandwidth
@@ -71,6 +76,14 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
             ));
         }
         _ => {}
+    }
+    if args.is_some_and(|args| !args.allowed_pools.is_empty()) {
+        context
+            .require(
+                cairn_api::features::Feature::AllowedPools,
+                "cannot allow only some pools",
+            )
+            .await?;
     }
     let request: api::SetQuotaRequest = api::SetQuotaRequest {
         tenant: name.to_owned(),

@@ -20,6 +20,9 @@ pub struct TenantView {
     pub limits: BTreeMap<String, u64>,
     /// The limits of volumes without their own.
     pub defaults: BTreeMap<String, u64>,
+    /// The only pools that it may use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_pools: Option<Vec<String>>,
 }
 
 /// Tenants.
@@ -44,6 +47,7 @@ impl TenantListView {
                 used: used.into_iter().collect(),
                 limits: quota.limits.into_iter().collect(),
                 defaults: defaults.collect(),
+                allowed_pools: quota.allowed_pools.map(|own| own.names),
             }
         };
         Self {
@@ -71,6 +75,13 @@ impl View for TenantListView {
                     cell(own.limits.get(resource)),
                     cell(own.defaults.get(resource)),
                 ]);
+            }
+            if let Some(pools) = &own.allowed_pools {
+                rows.push(
+                    [&own.name, "pools", "-", &format!("[{}]", pools.join(",")), "-"]
+                        .map(str::to_owned)
+                        .into(),
+                );
             }
         }
         layout(

@@ -652,6 +652,14 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn admit_reverts(&self, _: Request<AdmitRevertsRequest>) -> Answer<AdmitRevertsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn undelete_volumes(&self, _: Request<UndeleteVolumesRequest>) -> Answer<UndeleteReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn leave_copy(&self, _: Request<LeaveCopyRequest>) -> Answer<LeaveCopyReply> {
         Err(Status::unimplemented(""))
     }

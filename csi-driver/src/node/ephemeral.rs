@@ -184,7 +184,7 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
         Status::invalid_argument("the volume attribute size is missing or invalid: write a size such as 10Gi")
     })?;
     let parameters = Parameters::read(&parameters)?;
-    // A pod's author must not choose another team's key, pool or target.
+    // A pod's author must not choose another team's key, cold pool or target. Its namespace's quota decides on `pool`.
     if parameters.names_key() || parameters.has_policies() {
         return Err(Status::invalid_argument(
             "keyName, zones, locality \"follow\" and cold data need a class: use a generic ephemeral volume",

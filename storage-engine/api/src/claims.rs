@@ -1,5 +1,7 @@
 //! What the `cairn` command and the operator both need to know about a Kubernetes PVC.
 
+use crate::labels::{SLEEP_CHANGED, SLEEPING};
+
 /// The start of the name of a PVC that `cairn migrate` copies to. The uid of the original follows.
 pub const MIGRATION_PREFIX: &str = "cairn-migrate-";
 
@@ -15,9 +17,29 @@ const MARKS: [(&str, &str); 5] = [
     ("meta.helm.sh/release-name", "Helm"),
 ];
 
+/// Kubernetes' record of how one PVC was bound, provisioned, resized and applied.
+const BOOKKEEPING: [&str; 5] = [
+    "pv.kubernetes.io/",
+    "volume.kubernetes.io/",
+    "volume.alpha.kubernetes.io/",
+    "volume.beta.kubernetes.io/",
+    "kubectl.kubernetes.io/",
+];
+
+/// Whether a PVC that takes the place of another gets this annotation. Database operators find their PVCs by annotations, so only those
+/// are dropped that would be false.
+pub fn is_carried_over(annotation: &str) -> bool {
+    !BOOKKEEPING.iter().any(|prefix| annotation.starts_with(prefix)) && ![SLEEPING, SLEEP_CHANGED].contains(&annotation)
+}
+
+/// The deployment tool that applies an object. `has` tells whether it has a label or annotation.
+pub fn deployment_tool(has: impl Fn(&str) -> bool) -> Option<&'static str> {
+    MARKS.iter().find(|(mark, _)| has(mark)).map(|(_, tool)| *tool)
+}
+
 /// The warning for a PVC that a deployment tool applies, when Cairn changes its `field`. `has` tells whether it has a label or annotation.
 pub fn manifest_warning(field: &str, has: impl Fn(&str) -> bool) -> Option<String> {
-    let (_, tool) = MARKS.iter().find(|(mark, _)| has(mark))?;
+    let tool: &str = deployment_tool(has)?;
     Some(format!(
         "{tool} applies this PVC: update its {field} in the manifest, or the next sync fails, and a forced one deletes the PVC"
     ))
@@ -26,6 +48,28 @@ pub fn manifest_warning(field: &str, has: impl Fn(&str) -> bool) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_would_be_false_is_not_carried_over() {
+        assert!(
+            [
+                "cnpg.io/nodeSerial",
+                "app.kubernetes.io/version",
+                "helm.sh/resource-policy"
+            ]
+            .into_iter()
+            .all(is_carried_over)
+        );
+        assert!(
+            ![
+                "pv.kubernetes.io/bind-completed",
+                "volume.kubernetes.io/selected-node",
+                SLEEPING
+            ]
+            .into_iter()
+            .any(is_carried_over)
+        );
+    }
 
     #[test]
     fn the_tool_that_applies_a_claim_is_named() {

@@ -45,6 +45,10 @@ pub enum Feature {
     History,
     /// The calls `LeaveCopy` and `ReportProblems`.
     WorkerCalls,
+    /// The operator's records of revisions and reverts, temporary volumes, and the calls `AdmitReverts` and `UndeleteVolumes`.
+    GroupUndo,
+    /// Quotas that allow only some pools.
+    AllowedPools,
 }
 
 impl Feature {
@@ -67,7 +71,7 @@ impl Feature {
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
-            Self::History | Self::WorkerCalls => 12,
+            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
         }
     }
 }

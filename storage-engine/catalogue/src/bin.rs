@@ -1,6 +1,7 @@
 //! What is purged from the bin: entries that have expired, that exceed a limit, or whose space a disk needs.
 //!
-//! What is purged early comes from the tenant that holds most, so that one tenant's deletions do not end the retention of all others.
+//! What is purged early is temporary, or else comes from the tenant that holds most. So one tenant's deletions do not end the retention
+//! of all others.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -78,6 +79,8 @@ fn overflow(catalogue: &Catalogue) -> impl Iterator<Item = (Binned, Item)> {
 /// One tenant's part of the bin. Volumes without a tenant count as one.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Share {
+    /// Its temporary volumes are a share of their own.
+    is_temporary: bool,
     held: u64,
     /// The oldest first. Of two shares that hold the same, the one with the older entry is the greater.
     entries: Reverse<VecDeque<((Binned, Item), u64)>>,
@@ -90,12 +93,14 @@ pub fn evict(
     entries: impl IntoIterator<Item = ((Binned, Item), u64)>,
     mut wanted: u64,
 ) -> Vec<(Binned, Item)> {
-    let mut tenants: BTreeMap<Option<&str>, Share> = BTreeMap::new();
+    let mut tenants: BTreeMap<(bool, Option<&str>), Share> = BTreeMap::new();
     for ((binned, item), amount) in entries {
         let volume = catalogue.volumes.get(&item.group);
+        let is_temporary: bool = volume.is_some_and(|volume| volume.policy.protection.temporary == Some(true));
         let share: &mut Share = tenants
-            .entry(volume.map(|volume| volume.policy.terms.tenant.as_str()))
+            .entry((is_temporary, volume.map(|volume| volume.policy.terms.tenant.as_str())))
             .or_default();
+        share.is_temporary = is_temporary;
         share.held += amount;
         share.entries.0.push_back(((binned, item), amount));
     }

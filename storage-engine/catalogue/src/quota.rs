@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
-use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded};
+use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded, pool_of};
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Refusal};
@@ -80,6 +80,25 @@ impl Quota {
             bytes_per_s: limits.bytes_per_s.or(some(self.default_bytes_per_s)),
             ..limits
         }
+    }
+
+    /// Refuses volumes that enter a pool which is not allowed. Those that are there can grow, and leave.
+    fn check_pools(&self, tenant: &str, before: &Use, after: &Use) -> Result<(), Refusal> {
+        let Some(allowed) = &self.allowed_pools else {
+            return Ok(());
+        };
+        let mut entered = after
+            .keys()
+            .filter(|own| !before.contains_key(*own))
+            .filter_map(|own| pool_of(own));
+        entered
+            .find(|pool| allowed.names.iter().all(|name| name != pool))
+            .map_or(Ok(()), |pool| {
+                Err(Refusal::Quota(format!(
+                    "the quota of tenant '{tenant}' does not allow the pool '{pool}': choose from [{}]",
+                    allowed.names.join(", ")
+                )))
+            })
     }
 
     /// These limits, without those that equal the defaults.
@@ -166,6 +185,9 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
     }
     let of = |sum: &Use, resource: &str| sum.get(resource).copied().unwrap_or(0);
     for (tenant, [before, after]) in effect(catalogue, changes) {
+        quotas
+            .get(tenant)
+            .map_or(Ok(()), |quota| quota.check_pools(tenant, &before, &after))?;
         let mut total: Option<Use> = None;
         for (resource, limit) in quotas.get(tenant).into_iter().flat_map(|quota| &quota.limits) {
             let more: u64 = of(&after, resource).saturating_sub(of(&before, resource));

@@ -388,6 +388,8 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                         bin_s: snapshot,
                         points: flag,
                         claim: flag.map(|_| name.to_owned()),
+                        temporary: flag,
+                        ..operator_notes(name, unix_s)
                     },
                 ),
                 7 => UndoCommand::Keep(item.group, Point { unix_s, tag: 0 }.id()),
@@ -455,4 +457,20 @@ fn tenancy_commands() -> impl Strategy<Value = Command> {
             }),
         })
     })
+}
+
+fn operator_notes(name: &str, number: u64) -> Protection {
+    Protection {
+        revision_changes: vec![crate::RevisionChange {
+            point: number,
+            to: name.to_owned(),
+            ..Default::default()
+        }],
+        reverts: vec![crate::RevertRecord {
+            uid: name.to_owned(),
+            stage: (number % 4).try_into().unwrap_or(0),
+            ..Default::default()
+        }],
+        ..Protection::default()
+    }
 }

@@ -2,7 +2,7 @@
 
 use cairn_api::ids::{GroupId, SnapshotId};
 
-use crate::wire::Rewrite;
+use crate::wire::{RevertRecord, RevertStage, RevisionChange, Rewrite};
 
 /// The stay of a deleted volume or snapshot in the bin, by the meta leader's clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -33,6 +33,19 @@ pub struct Protection {
     pub claim: Option<String>,
     /// When a copy last replaced its content. It needs version 12 of the rules.
     pub rewrite: Option<Rewrite>,
+    /// The last changes of its workload's revision. A command adds to them. This and the next fields need version 12, too.
+    pub revision_changes: Vec<RevisionChange>,
+    /// The operator's reverts. A command replaces those of the same uid.
+    pub reverts: Vec<RevertRecord>,
+    /// Whether the bin purges it first.
+    pub temporary: Option<bool>,
+}
+
+impl Protection {
+    /// The revert that has reserved the volume.
+    pub fn reservation(&self) -> Option<&RevertRecord> {
+        self.reverts.iter().find(|own| own.stage() == RevertStage::Reserved)
+    }
 }
 
 /// How a snapshot comes to be.

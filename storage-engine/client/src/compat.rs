@@ -81,7 +81,7 @@ pub(crate) async fn update<T: Transport>(
             name,
             bin_s: change.bin_s.flatten(),
             recovery_points: change.points,
-            claim_manifest: None,
+            ..api::ProtectVolumeRequest::default()
         };
         volume = client.protect_volume(request).await?.into_inner();
     }

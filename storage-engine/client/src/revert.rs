@@ -90,23 +90,29 @@ pub async fn keep(engines: &Engines, volume: &str, plan: &RevertPlan) -> Result<
 pub async fn begin(engines: &Engines, volume: &str, plan: &RevertPlan, undo: &str) -> Result<RevertProgress, Failure> {
     // A point that is kept no longer gives way, so a refusal has to come first.
     if plan.is_point {
-        request(
-            engines,
-            volume,
-            &RevertPlan {
-                to: String::new(),
-                ..plan.clone()
-            },
-            undo,
-        )
-        .await?;
+        let check: RevertPlan = RevertPlan {
+            to: String::new(),
+            ..plan.clone()
+        };
+        request(engines, volume, &check, undo, "").await?;
     }
     keep(engines, volume, plan).await?;
-    request(engines, volume, plan, undo).await
+    request(engines, volume, plan, undo, "").await
 }
 
-async fn request(engines: &Engines, volume: &str, plan: &RevertPlan, undo: &str) -> Result<RevertProgress, Failure> {
+/// Begins a revert whose target is kept. `reserved_by` is the uid of the volume's reservation, or empty.
+///
+/// # Errors
+/// The engine's refusal.
+pub async fn request(
+    engines: &Engines,
+    volume: &str,
+    plan: &RevertPlan,
+    undo: &str,
+    reserved_by: &str,
+) -> Result<RevertProgress, Failure> {
     let request: RevertVolumeRequest = RevertVolumeRequest {
+        reserved_by: reserved_by.to_owned(),
         volume: volume.to_owned(),
         to: plan.to.clone(),
         undo_snapshot: undo.to_owned(),

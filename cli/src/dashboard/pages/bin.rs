@@ -13,7 +13,7 @@ const LENGTH: usize = 50;
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let listed: Result<Vec<BinEntry>, CliError> = scene.dashboard.source.ask(async |engines| {
         let reply = engines.call_once("The bin cannot be listed", async |client| {
-            client.list_bin(ListBinRequest {}).await
+            client.list_bin(ListBinRequest::default()).await
         });
         Ok(reply.await?.into_inner().entries.into_iter().rev().collect())
     });

@@ -1154,6 +1154,15 @@ pub struct Volume {
     /// Confirms that no engine ignored the request's `settings`. Set only by CreateVolume and UpdateVolume.
     #[prost(bool, tag = "106")]
     pub settings_applied: bool,
+    /// The last changes of its workload's revision, the oldest first.
+    #[prost(message, repeated, tag = "107")]
+    pub revision_changes: ::prost::alloc::vec::Vec<RevisionChange>,
+    /// The operator's reverts that are under way, or whose snapshots have yet to expire.
+    #[prost(message, repeated, tag = "108")]
+    pub reverts: ::prost::alloc::vec::Vec<RevertRecord>,
+    /// It is scratch space, which the bin purges first.
+    #[prost(bool, tag = "109")]
+    pub temporary: bool,
 }
 /// Requests all volumes, or one page in name order.
 #[derive(serde::Serialize)]
@@ -2560,8 +2569,12 @@ pub struct Change {
     pub times: u32,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListBinRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBinRequest {
+    /// Lists only this tenant's entries, and measures its volumes. Engines before version 12 of the rules ignore it.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+}
 /// A volume or snapshot in the recycle bin, identified by `volume_id`, `snapshot_id` and `deleted_unix_s`.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2588,6 +2601,12 @@ pub struct BinEntry {
     /// JSON recorded by the operator to recreate the volume's PVC. Empty if there is none.
     #[prost(string, tag = "9")]
     pub claim_manifest: ::prost::alloc::string::String,
+    /// The volume's tenant.
+    #[prost(string, tag = "10")]
+    pub tenant: ::prost::alloc::string::String,
+    /// What the volume's content takes on one replica. Set only if the request names a tenant, and a replica answers.
+    #[prost(uint64, optional, tag = "11")]
+    pub allocated_bytes: ::core::option::Option<u64>,
 }
 /// Recycle bin entries. ListBin returns the oldest first.
 #[derive(serde::Serialize)]
@@ -2613,7 +2632,7 @@ pub struct UndeleteRequest {
 pub struct UndeleteReply {}
 /// See the fields of the same names in `Volume`. Absent fields are left unchanged.
 #[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProtectVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -2623,6 +2642,15 @@ pub struct ProtectVolumeRequest {
     pub recovery_points: ::core::option::Option<bool>,
     #[prost(string, optional, tag = "4")]
     pub claim_manifest: ::core::option::Option<::prost::alloc::string::String>,
+    /// Added to those of the volume. This and the next fields are ignored until all engines have version 12 of the rules.
+    #[prost(message, repeated, tag = "5")]
+    pub revision_changes: ::prost::alloc::vec::Vec<RevisionChange>,
+    /// Replaces the volume's record of the same uid.
+    #[prost(message, optional, tag = "6")]
+    pub revert: ::core::option::Option<RevertRecord>,
+    /// See Volume.
+    #[prost(bool, optional, tag = "7")]
+    pub temporary: ::core::option::Option<bool>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2721,6 +2749,9 @@ pub struct RevertVolumeRequest {
     /// Expected volume ID. A mismatch fails with NOT_FOUND. 0 skips the check.
     #[prost(uint64, tag = "5")]
     pub volume_id: u64,
+    /// The uid of the RevertRecord that has reserved the volume, if one has.
+    #[prost(string, tag = "6")]
+    pub reserved_by: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2802,6 +2833,9 @@ pub struct Quota {
     /// Program that manages the quota. Empty if managed manually.
     #[prost(string, tag = "4")]
     pub manager: ::prost::alloc::string::String,
+    /// If set, no volume is created in another pool, or moved there.
+    #[prost(message, optional, tag = "5")]
+    pub allowed_pools: ::core::option::Option<PoolNames>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3066,6 +3100,77 @@ pub struct SleepVolumeRequest {
     /// backup.
     #[prost(bool, tag = "4")]
     pub abandon: bool,
+}
+/// Some pools.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolNames {
+    /// Their names.
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The start of a pod of another revision than the one before it.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionChange {
+    /// The id of the recovery point between the two pods.
+    #[prost(uint64, tag = "1")]
+    pub point: u64,
+    /// The earlier pod's revision; empty if there was none, or it is unknown.
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    /// The later pod's revision; empty if it is unknown.
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    /// A Job used the volume shortly before, and may have migrated its data.
+    #[prost(bool, tag = "4")]
+    pub after_job: bool,
+}
+/// A volume's part in a revert that the operator carries out.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertRecord {
+    /// The uid of the resource that asks for it.
+    #[prost(string, tag = "1")]
+    pub uid: ::prost::alloc::string::String,
+    /// KIND/NAMESPACE/NAME of that resource.
+    #[prost(string, tag = "2")]
+    pub request: ::prost::alloc::string::String,
+    /// How far it is.
+    #[prost(enumeration = "RevertStage", tag = "3")]
+    pub stage: i32,
+    /// The snapshot that was kept as its target; empty if the target was a snapshot already.
+    #[prost(string, tag = "4")]
+    pub kept: ::prost::alloc::string::String,
+    /// When its snapshots are deleted; 0 for never.
+    #[prost(uint64, tag = "5")]
+    pub expires_unix_s: u64,
+}
+/// Reverts that are only useful together.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdmitRevertsRequest {
+    /// The sums of PlanRevert's pages, for each volume.
+    #[prost(message, repeated, tag = "1")]
+    pub plans: ::prost::alloc::vec::Vec<RevertPlan>,
+}
+/// They are admitted.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitRevertsReply {}
+/// Volumes that are only useful together.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndeleteVolumesRequest {
+    /// Their ids.
+    #[prost(uint64, repeated, tag = "1")]
+    pub volume_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The ids of volumes that the caller deletes next. Quotas are checked without them.
+    #[prost(uint64, repeated, tag = "2")]
+    pub replaced_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Only checks.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -3490,6 +3595,44 @@ impl HoldStep {
             "HOLD_STEP_BEGIN" => Some(Self::Begin),
             "HOLD_STEP_TAKE" => Some(Self::Take),
             "HOLD_STEP_END" => Some(Self::End),
+            _ => None,
+        }
+    }
+}
+/// The stages of a RevertRecord.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RevertStage {
+    /// In a request, removes the record.
+    Unspecified = 0,
+    /// The volume has its own content: the revert has not begun, or was taken back.
+    Prepared = 1,
+    /// No client can attach the volume, and no quota refuses this revert.
+    Reserved = 2,
+    /// All volumes of the request are reverted.
+    Reverted = 3,
+}
+impl RevertStage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REVERT_STAGE_UNSPECIFIED",
+            Self::Prepared => "REVERT_STAGE_PREPARED",
+            Self::Reserved => "REVERT_STAGE_RESERVED",
+            Self::Reverted => "REVERT_STAGE_REVERTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REVERT_STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REVERT_STAGE_PREPARED" => Some(Self::Prepared),
+            "REVERT_STAGE_RESERVED" => Some(Self::Reserved),
+            "REVERT_STAGE_REVERTED" => Some(Self::Reverted),
             _ => None,
         }
     }
@@ -5700,6 +5843,53 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "LeaveCopy"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks that quotas and free space allow all these reverts together. Changes nothing.
+        pub async fn admit_reverts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdmitRevertsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdmitRevertsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/AdmitReverts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "AdmitReverts"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Undeletes several volumes under their names, if quotas allow all of them. Idempotent.
+        pub async fn undelete_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndeleteVolumesRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/UndeleteVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "UndeleteVolumes"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
         /// them in memory, and returns them from GetHealth. Idempotent.
         pub async fn report_problems(
@@ -6487,6 +6677,19 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::LeaveCopyRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status>;
+        /// Checks that quotas and free space allow all these reverts together. Changes nothing.
+        async fn admit_reverts(
+            &self,
+            request: tonic::Request<super::AdmitRevertsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdmitRevertsReply>,
+            tonic::Status,
+        >;
+        /// Undeletes several volumes under their names, if quotas allow all of them. Idempotent.
+        async fn undelete_volumes(
+            &self,
+            request: tonic::Request<super::UndeleteVolumesRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status>;
         /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
         /// them in memory, and returns them from GetHealth. Idempotent.
         async fn report_problems(
@@ -10468,6 +10671,96 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaveCopySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/AdmitReverts" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdmitRevertsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AdmitRevertsRequest>
+                    for AdmitRevertsSvc<T> {
+                        type Response = super::AdmitRevertsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdmitRevertsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::admit_reverts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdmitRevertsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/UndeleteVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndeleteVolumesSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UndeleteVolumesRequest>
+                    for UndeleteVolumesSvc<T> {
+                        type Response = super::UndeleteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndeleteVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::undelete_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndeleteVolumesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

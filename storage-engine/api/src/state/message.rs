@@ -2,9 +2,16 @@
 
 use super::{Access, Content, Life, Role, State};
 use crate::client::STANDBY;
-use crate::control::{Volume, VolumeState};
+use crate::control::{RevertRecord, RevertStage, Volume, VolumeState};
 use crate::history::REVERT_HOLDER;
 use crate::labels::{COPY, COPY_LEFT};
+
+impl Volume {
+    /// The revert that has reserved it.
+    pub fn reservation(&self) -> Option<&RevertRecord> {
+        self.reverts.iter().find(|own| own.stage() == RevertStage::Reserved)
+    }
+}
 
 /// A volume without a leader appears to be neither attached nor fenced. Only an engine can tell [`Life::Retained`], and how far
 /// a round is.
@@ -27,6 +34,7 @@ impl From<&Volume> for State {
             STANDBY => Access::Fenced,
             _ if !volume.iscsi_target.is_empty() => Access::Exported,
             _ if !volume.shared_with.is_empty() => Access::Shared,
+            "" | REVERT_HOLDER if volume.reservation().is_some() => Access::Reserved,
             "" | REVERT_HOLDER => Access::Free,
             _ => Access::Exclusive,
         };

@@ -75,6 +75,8 @@ pub enum Access {
     Exported,
     /// Only a worker can write, and nobody can read.
     Fenced,
+    /// No client may attach it until other volumes are reverted, too.
+    Reserved,
 }
 
 /// The state of a volume.

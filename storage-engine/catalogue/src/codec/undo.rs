@@ -36,6 +36,9 @@ pub(super) fn protection_to_wire(
         points,
         claim,
         rewrite,
+        revision_changes,
+        reverts,
+        temporary,
     }: Protection,
 ) -> Option<wire::Protection> {
     Some(wire::Protection {
@@ -43,6 +46,9 @@ pub(super) fn protection_to_wire(
         points,
         claim,
         rewrite,
+        revision_changes,
+        reverts,
+        temporary,
     })
     .filter(|set| *set != wire::Protection::default())
 }
@@ -53,12 +59,18 @@ pub(super) fn protection_from_wire(message: Option<wire::Protection>) -> Protect
         points,
         claim,
         rewrite,
+        revision_changes,
+        reverts,
+        temporary,
     } = message.unwrap_or_default();
     Protection {
         bin_s,
         points,
         claim,
         rewrite,
+        revision_changes,
+        reverts,
+        temporary,
     }
 }
 

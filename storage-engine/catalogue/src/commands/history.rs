@@ -12,6 +12,12 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Protection, SnapshotKind};
+use crate::wire::{RevertRecord, RevertStage, RevisionChange};
+
+const REVISION_CHANGES_MAX: usize = 10;
+const REVERTS_MAX: usize = 32;
+/// Enough for a resource's kind, namespace and name.
+const NOTE_BYTES_MAX: usize = 400;
 
 pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection) -> Decision {
     check_retention(change.bin_s)?;
@@ -29,9 +35,59 @@ pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection
             points: change.points.or(old.points),
             claim: change.claim.clone().or(old.claim),
             rewrite: change.rewrite.clone().or(old.rewrite),
+            temporary: change.temporary.or(old.temporary),
+            ..old
         };
-        Ok(())
+        let protection: &mut Protection = &mut volume.policy.protection;
+        change
+            .revision_changes
+            .iter()
+            .try_for_each(|own| add_revision_change(&mut protection.revision_changes, own))?;
+        change.reverts.iter().try_for_each(|own| record_revert(protection, own))
     })
+}
+
+fn check_texts(texts: &[&String]) -> Result<(), Refusal> {
+    texts
+        .iter()
+        .find(|text| text.len() > NOTE_BYTES_MAX)
+        .map_or(Ok(()), |text| {
+            Err(invalid(
+                "the length of a name",
+                text.len(),
+                format!("it has at most {NOTE_BYTES_MAX} bytes"),
+            ))
+        })
+}
+
+fn add_revision_change(all: &mut Vec<RevisionChange>, change: &RevisionChange) -> Result<(), Refusal> {
+    check_texts(&[&change.from, &change.to])?;
+    if all.last().is_none_or(|last| last.point < change.point) {
+        all.push(change.clone());
+        all.drain(..all.len().saturating_sub(REVISION_CHANGES_MAX));
+    }
+    Ok(())
+}
+
+fn record_revert(protection: &mut Protection, record: &RevertRecord) -> Result<(), Refusal> {
+    check_texts(&[&record.uid, &record.request, &record.kept])?;
+    protection.reverts.retain(|own| own.uid != record.uid);
+    match (record.stage(), protection.reservation()) {
+        (RevertStage::Unspecified, _) => Ok(()),
+        (RevertStage::Reserved, Some(other)) => Err(Refusal::Precondition(format!(
+            "it is being reverted for {}: wait for that",
+            other.request
+        ))),
+        _ => {
+            protection.reverts.push(record.clone());
+            // The snapshots of a record that is dropped stay.
+            if protection.reverts.len() > REVERTS_MAX {
+                let oldest: usize = (protection.reverts[0].stage() == RevertStage::Reserved).into();
+                protection.reverts.remove(oldest);
+            }
+            Ok(())
+        }
+    }
 }
 
 pub(super) fn check_retention(bin_s: Option<u64>) -> Result<(), Refusal> {

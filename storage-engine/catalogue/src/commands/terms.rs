@@ -17,6 +17,7 @@ use crate::wire::{Quota, Terms};
 
 const ZONES_MAX: usize = 16;
 const QUOTAS_MAX: usize = 10_000;
+const ALLOWED_POOLS_MAX: usize = 64;
 const LIMITS_MAX: usize = 64;
 
 /// Checks a tenant's name.
@@ -139,6 +140,17 @@ fn check_quota(quota: &Quota) -> Result<(), Refusal> {
             "a quota's resource",
             unknown,
             format!("choose from {} and capacity/POOL", RESOURCES.join(", ")),
+        ));
+    }
+    let allowed: &[String] = quota.allowed_pools.as_ref().map_or(&[], |own| &own.names);
+    if let Some(wrong) = allowed
+        .get(ALLOWED_POOLS_MAX)
+        .or_else(|| allowed.iter().find(|name| !is_pool_name(name)))
+    {
+        return Err(invalid(
+            "an allowed pool",
+            wrong,
+            format!("list the names of at most {ALLOWED_POOLS_MAX} pools"),
         ));
     }
     for (resource, default) in [(IOPS, quota.default_iops), (BANDWIDTH, quota.default_bytes_per_s)] {

@@ -3,6 +3,8 @@
 //! The work must find destinations and free space after all work that was already admitted (`forecast`). The caller
 //! serializes admissions until it has committed the work. Every refusal is a message for the user.
 
+use std::collections::BTreeMap;
+
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
@@ -65,12 +67,17 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
 
 /// Admits a revert that writes so many bytes. What they replace stays in a snapshot.
 pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), String> {
+    reverts(catalogue, seen, &[(volume, bytes)])
+}
+
+/// Admits several together.
+pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), String> {
     // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse it.
     let as_if_sound: Observation = Observation {
         failing: [].into(),
         ..seen.clone()
     };
-    room_on_own_disks(catalogue, &as_if_sound, volume, bytes)
+    room_for_writes(catalogue, &as_if_sound, writes)
 }
 
 /// Whether each replica's disk can take so much more.
@@ -80,14 +87,21 @@ pub fn room_on_own_disks(
     volume: &VolumeRecord,
     bytes: u64,
 ) -> Result<(), String> {
+    room_for_writes(catalogue, seen, &[(volume, bytes)])
+}
+
+fn room_for_writes(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), String> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
-    let disks: Vec<DiskId> = volume
-        .replicas
-        .iter()
-        .map(|replica| replica.disk)
-        .filter(|disk| seen.serves(*disk))
-        .collect();
+    let mut sums: BTreeMap<DiskId, u64> = BTreeMap::new();
+    for (volume, bytes) in writes {
+        for replica in volume.replicas.iter().filter(|replica| seen.serves(replica.disk)) {
+            let sum: &mut u64 = sums.entry(replica.disk).or_default();
+            *sum = sum.saturating_add(*bytes);
+        }
+    }
+    let disks: Vec<DiskId> = sums.keys().copied().collect();
     for own in targets.layout.get(&disks) {
+        let bytes: u64 = sums[&own.disk.id];
         let free: u64 = own.free_bytes.saturating_sub(targets.owed.all(own.disk.id));
         if free < bytes {
             refuse_failing(seen, own)?;

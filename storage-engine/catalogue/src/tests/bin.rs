@@ -186,3 +186,36 @@ fn a_kept_snapshot_goes_with_its_last_holder() {
         assert_eq!(names_after(ends[1].clone()), [false, false]);
     }
 }
+
+#[test]
+fn temporary_volumes_are_purged_first() {
+    let mut catalogue: Catalogue = bin_of_tenants(&["shop", "shop", "ci"]);
+    let mut scratch: VolumeRecord = catalogue.volumes[&catalogue.bin()[2].1.group].clone();
+    scratch.policy.protection.temporary = Some(true);
+    catalogue.volumes.insert(scratch.group, scratch);
+    let chosen = evict(&catalogue, catalogue.bin().into_iter().zip([32, 32, 1]), 2);
+    assert_eq!(chosen, [2, 0].map(|at| catalogue.bin()[at]));
+}
+
+#[test]
+fn one_revert_at_a_time_reserves_a_volume_however_many_are_recorded() {
+    use crate::{Protection, RevertRecord, RevertStage};
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1]);
+    let mut record = |uid: u32, stage: RevertStage| {
+        let reverts: Vec<RevertRecord> = vec![RevertRecord {
+            uid: uid.to_string(),
+            stage: stage.into(),
+            ..RevertRecord::default()
+        }];
+        let change: Protection = Protection {
+            reverts,
+            ..Protection::default()
+        };
+        run(&mut catalogue, &Command::Undo(UndoCommand::Protect(group, change))).is_ok()
+    };
+    assert!(record(0, RevertStage::Reserved) && record(0, RevertStage::Reserved));
+    assert!((1..100).all(|uid| record(uid, RevertStage::Prepared) && !record(uid, RevertStage::Reserved)));
+    assert!(record(0, RevertStage::Unspecified) && record(99, RevertStage::Reserved));
+    assert_eq!(catalogue.volumes[&group].policy.protection.reverts.len(), 31);
+}

@@ -5,14 +5,14 @@ use cairn_api::ids::SnapshotId;
 use cairn_api::units::Lba;
 
 /// What a volume's leader is asked for. Each step may be repeated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryStep {
     /// Takes a point, and thins older ones out. A periodic one is skipped if nothing has changed since the last.
     TakePoint {
         /// The new one.
         point: Point,
-        /// The point before the latest rollout, which stays longer.
-        rollout: Option<Point>,
+        /// The points before the latest rollouts, which stay longer.
+        rollouts: Vec<Point>,
     },
     /// Drops all points.
     DropPoints,

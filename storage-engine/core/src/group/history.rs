@@ -69,7 +69,7 @@ impl Group {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         let header: EntryHeader = match step {
-            HistoryStep::TakePoint { point, rollout } => return self.take_point(context, id, point, rollout),
+            HistoryStep::TakePoint { point, rollouts } => return self.take_point(context, id, point, &rollouts),
             HistoryStep::DropPoints => {
                 self.drop_points(context, self.map.points().collect());
                 return context.end_command(id, Ok(CommandReply::Done));

@@ -18,7 +18,7 @@ use crate::event::{CommandId, CommandReply};
 
 const HOUR_S: u64 = 3600;
 
-/// How long the point before the latest rollout stays.
+/// How long the point before a rollout stays.
 const ROLLOUT_S: u64 = 7 * 24 * HOUR_S;
 const THINNED_MAX: usize = 3;
 /// Points give way when a volume's share of a disk's free capacity is below this part of the disk, or this many blocks (1 GiB).
@@ -26,14 +26,14 @@ const HEADROOM_PART: u64 = 32;
 const HEADROOM_BLOCKS_MAX: u64 = 1 << 18;
 
 /// Those of `points`, which are ordered by time, that are no longer needed.
-fn expired(points: &[Point], now: u64, rollout: Option<Point>) -> Vec<Point> {
-    let rollout: Option<Point> = rollout.filter(|point| point.unix_s + ROLLOUT_S > now);
+fn expired(points: &[Point], now: u64, rollouts: &[Point]) -> Vec<Point> {
+    let is_kept = |point: Point| rollouts.contains(&point) && point.unix_s + ROLLOUT_S > now;
     let is_superseded = |pair: &&[Point]| {
         let first_step: u64 = pair[0]
             .unix_s
             .max(now.saturating_sub(POINTS_S))
             .next_multiple_of(POINT_STEP_S);
-        pair[1].unix_s + HOUR_S <= now && pair[1].unix_s <= first_step && Some(pair[0]) != rollout
+        pair[1].unix_s + HOUR_S <= now && pair[1].unix_s <= first_step && !is_kept(pair[0])
     };
     let future = points.iter().copied().filter(|point| point.unix_s > now + HOUR_S);
     future
@@ -48,15 +48,9 @@ pub(crate) fn headroom_blocks(context: &DiskContext) -> u64 {
 }
 
 impl Group {
-    pub(super) fn take_point(
-        &mut self,
-        context: &mut DiskContext,
-        id: CommandId,
-        point: Point,
-        rollout: Option<Point>,
-    ) {
+    pub(super) fn take_point(&mut self, context: &mut DiskContext, id: CommandId, point: Point, rollouts: &[Point]) {
         let points: Vec<Point> = self.map.points().collect();
-        let dropped: Vec<Point> = expired(&points, point.unix_s, rollout);
+        let dropped: Vec<Point> = expired(&points, point.unix_s, rollouts);
         let latest = points
             .iter()
             .filter(|own| !dropped.contains(own))
@@ -137,7 +131,7 @@ mod tests {
             let (mut all, mut kept): (Vec<Point>, Vec<Point>) = Default::default();
             let end: u64 = 9 * POINTS_S + 420;
             for now in (6 * POINTS_S..=end).step_by(60) {
-                let dropped: Vec<Point> = expired(&kept, now, all.get(1).copied());
+                let dropped: Vec<Point> = expired(&kept, now, &all[all.len().min(1)..all.len().min(3)]);
                 kept.retain(|point| !dropped.contains(point));
                 if now / 60 % 1000 < busy_minutes {
                     all.push(Point { unix_s: now, tag: 0 });
@@ -151,8 +145,8 @@ mod tests {
                 let [wanted, found] = [&all, &kept].map(|points| points.iter().rfind(|point| point.unix_s <= moment));
                 assert_eq!(wanted, found, "{moment}");
             }
-            assert!(kept.len() <= 201 && kept[0] == all[1], "{}", kept.len());
-            assert!(expired(&kept, end * 9, None).len() <= THINNED_MAX);
+            assert!(kept.len() <= 202 && kept[..2] == all[1..3], "{}", kept.len());
+            assert!(expired(&kept, end * 9, &[]).len() <= THINNED_MAX);
         }
     }
 }

@@ -22,12 +22,13 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 93] = [
+pub(crate) const CALLS: [(&str, Nature); 95] = [
     ("AddDisk", Changes(&[Operator])),
+    ("AdmitReverts", Reads),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
     ("BinVolume", Changes(&[Operator])),
-    ("CancelRevert", Changes(&[])),
+    ("CancelRevert", Changes(&[Operator])),
     ("CreateJoinToken", Changes(&[])),
     ("CreatePoint", Changes(&[CsiNode])),
     ("CreateSnapshot", Changes(&[CsiController])),
@@ -111,6 +112,7 @@ pub(crate) const CALLS: [(&str, Nature); 93] = [
     ("SleepVolume", Changes(&[CsiController])),
     ("TakeOver", Internal),
     ("Undelete", Changes(&[])),
+    ("UndeleteVolumes", Changes(&[Operator])),
     ("UpdateVolume", Changes(&[Operator, CsiController])),
     ("WakeVolume", Changes(&[Operator, CsiController])),
     ("WatchCatalogue", Internal),

@@ -77,6 +77,12 @@ impl Caller {
     }
 }
 
+/// The node whose CSI driver makes the request, if one does.
+pub(crate) fn calling_node<T>(request: &tonic::Request<T>) -> Option<&str> {
+    let identity = request.extensions().get::<Caller>()?.identity.as_ref()?;
+    (identity.role == Role::CsiNode).then_some(&identity.name)
+}
+
 /// Refuses a node's CSI driver that speaks for another client than its own node.
 pub(crate) fn check_client<T>(request: &tonic::Request<T>, client: &str) -> Result<(), Status> {
     let caller = request.extensions().get::<Caller>();

@@ -62,6 +62,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "ScrubDisk" => told::<api::ScrubDiskRequest>(message),
         "SetReplicas" => told::<api::SetReplicasRequest>(message),
         "Undelete" => told::<api::UndeleteRequest>(message),
+        "UndeleteVolumes" => told::<api::UndeleteVolumesRequest>(message),
         "UpdateVolume" => told::<api::UpdateVolumeRequest>(message),
         _ => None,
     }

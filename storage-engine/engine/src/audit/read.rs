@@ -106,6 +106,7 @@ fn is_routine(line: &Value) -> bool {
         "LocateNode" | "OpenNbd" | "RestoreVolume" => true,
         "AttachVolume" => lacks("force"),
         "DetachVolume" => !lacks("client"),
+        "UndeleteVolumes" => !lacks("dry_run"),
         "ScrubDisk" => lacks("action"),
         "UpdateVolume" => (lacks("strict_spread") && lacks("settings")) || !lacks("standby_token"),
         "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use cairn_catalogue::Catalogue;
+use cairn_api::ids::LogIndex;
 use cairn_catalogue::observation::Observation;
+use cairn_catalogue::{Catalogue, Command, carry_out, decide};
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
-use crate::peers::observe;
+use crate::peers::{observe, route};
 use crate::state::Engine;
 
 /// While this lives, no other work is admitted.
@@ -30,4 +31,20 @@ pub(super) async fn turn(engine: &Arc<Engine>) -> Result<Turn<'_>, Status> {
         seen,
         _held: held,
     })
+}
+
+/// A copy of the catalogue, on which several commands are tried before the first is proposed.
+pub(super) struct Trial(Catalogue);
+
+impl Trial {
+    pub(super) fn new(catalogue: &Catalogue) -> Self {
+        Self(catalogue.clone())
+    }
+
+    pub(super) fn run(&mut self, command: &Command) -> Result<(), Status> {
+        let (_, changes) = decide(&self.0, command).map_err(route::refuse)?;
+        let applied: LogIndex = self.0.applied;
+        carry_out(&mut self.0, applied, &changes);
+        Ok(())
+    }
 }

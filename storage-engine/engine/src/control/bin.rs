@@ -18,10 +18,12 @@ use cairn_client::copies;
 use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
+use super::admission::Trial;
 use super::{attach, settings, sharing, update};
 use crate::clock::now_unix_s;
+use crate::peers::convert::recode;
 use crate::peers::purge::{entry, item};
-use crate::peers::survey::Survey;
+use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, route, volume_state};
 use crate::state::Engine;
 
@@ -76,22 +78,79 @@ pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Res
         })
 }
 
-pub(super) async fn list(engine: &Arc<Engine>) -> Result<api::BinEntries, Status> {
+pub(super) async fn list(engine: &Arc<Engine>, tenant: &str) -> Result<api::BinEntries, Status> {
     route::require_cluster(engine)?;
     let catalogue: Arc<Catalogue> = route::current_catalogue(engine).await?;
-    Ok(api::BinEntries {
-        entries: catalogue
-            .bin()
-            .into_iter()
-            .filter_map(|own| entry(&catalogue, own))
-            .collect(),
-    })
+    let mut entries: Vec<api::BinEntry> = catalogue
+        .bin()
+        .into_iter()
+        .filter_map(|own| entry(&catalogue, own))
+        .collect();
+    if !tenant.is_empty() {
+        entries.retain(|own| own.tenant == tenant);
+        let volume_of = |own: &api::BinEntry| {
+            catalogue
+                .volumes
+                .get(&GroupId(own.volume_id))
+                .filter(|_| own.snapshot_id == 0)
+        };
+        let volumes: Vec<&VolumeRecord> = entries.iter().filter_map(volume_of).collect();
+        let seen: Survey = survey::survey_snapshots_of(engine, &catalogue, &volumes).await;
+        for own in &mut entries {
+            let replicas = volume_of(own).into_iter().flat_map(|volume| &volume.replicas);
+            own.allocated_bytes = replicas
+                .filter_map(|replica| Some(seen.replicas.get(&replica.id)?.allocated_bytes))
+                .max();
+        }
+    }
+    Ok(api::BinEntries { entries })
+}
+
+/// On the meta leader. A repetition after a failure halfway finds the first volumes undeleted, and goes on.
+pub(super) async fn undelete_all(
+    engine: &Arc<Engine>,
+    request: api::UndeleteVolumesRequest,
+) -> Result<api::UndeleteReply, Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let mut volumes: Vec<api::UndeleteRequest> = Vec::new();
+    let mut trial: Trial = Trial::new(&catalogue);
+    for id in request.replaced_ids {
+        let binned: Binned = Binned {
+            deleted_unix_s: 0,
+            until_unix_s: 0,
+        };
+        trial.run(&Command::Undo(UndoCommand::Bin {
+            item: item(id, 0),
+            binned,
+            with_snapshots: Some(false),
+        }))?;
+    }
+    for volume_id in request.volume_ids {
+        let name: String = catalogue
+            .volumes
+            .get(&GroupId(volume_id))
+            .map(|own| own.name.clone())
+            .unwrap_or_default();
+        trial.run(&Command::Undo(UndoCommand::Undelete(item(volume_id, 0), name.clone())))?;
+        volumes.push(api::UndeleteRequest {
+            volume_id,
+            snapshot_id: 0,
+            name,
+        });
+    }
+    if !request.dry_run {
+        for volume in volumes {
+            undelete(engine, volume, api::Actor::Cairn).await?;
+        }
+    }
+    Ok(api::UndeleteReply {})
 }
 
 /// On the meta leader.
 pub(super) async fn undelete(
     engine: &Arc<Engine>,
     request: api::UndeleteRequest,
+    actor: api::Actor,
 ) -> Result<api::UndeleteReply, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(request.volume_id));
@@ -107,7 +166,10 @@ pub(super) async fn undelete(
         tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
     }
     let item: Item = item(request.volume_id, request.snapshot_id);
-    let command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
+    let mut command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
+    if actor == api::Actor::Cairn && feature_gates::are_known(engine, &catalogue, Feature::Spec) {
+        command = Command::Exempt(command.into());
+    }
     if let Some(volume) = found.filter(|own| own.binned.is_some() && item.snapshot.is_none())
         && let Some(copy) = volume.policy.labels.get(COPY)
     {
@@ -168,12 +230,17 @@ pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeReq
     let group: GroupId = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
         .await?
         .group;
-    let change: Protection = Protection {
+    let mut change: Protection = Protection {
         bin_s: request.bin_s,
         points: request.recovery_points,
         claim: request.claim_manifest,
-        rewrite: None,
+        ..Protection::default()
     };
+    if feature_gates::are_known(engine, &catalogue, Feature::GroupUndo) {
+        change.revision_changes = request.revision_changes.iter().map(recode).collect();
+        change.reverts = request.revert.iter().map(recode).collect();
+        change.temporary = request.temporary;
+    }
     engine
         .meta
         .execute(&Command::Undo(UndoCommand::Protect(group, change)))

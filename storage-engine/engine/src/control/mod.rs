@@ -309,8 +309,10 @@ impl Control for ControlService {
         ))
     }
 
-    async fn list_bin(&self, _request: Request<api::ListBinRequest>) -> Reply<api::BinEntries> {
-        bin::list(&self.engine).await.map(Response::new)
+    async fn list_bin(&self, request: Request<api::ListBinRequest>) -> Reply<api::BinEntries> {
+        bin::list(&self.engine, &request.get_ref().tenant)
+            .await
+            .map(Response::new)
     }
 
     async fn empty_bin(&self, request: Request<api::BinEntries>) -> Reply<api::BinEntries> {
@@ -318,9 +320,9 @@ impl Control for ControlService {
     }
 
     async fn undelete(&self, request: Request<api::UndeleteRequest>) -> Reply<api::UndeleteReply> {
-        on_leader!(&self.engine, request, undelete, |engine, request| bin::undelete(
-            &engine, request
-        ))
+        on_leader!(&self.engine, request, undelete, |engine, request| {
+            bin::undelete(&engine, request, api::Actor::default())
+        })
     }
 
     async fn protect_volume(&self, request: Request<api::ProtectVolumeRequest>) -> Reply<api::Volume> {
@@ -608,6 +610,18 @@ impl Control for ControlService {
         on_leader!(&self.engine, request, list_tenants, |engine, request| tenants::list(
             &engine, request
         ))
+    }
+
+    async fn admit_reverts(&self, request: Request<api::AdmitRevertsRequest>) -> Reply<api::AdmitRevertsReply> {
+        on_leader!(&self.engine, request, admit_reverts, |engine, request| {
+            revert::admit_all(&engine, request)
+        })
+    }
+
+    async fn undelete_volumes(&self, request: Request<api::UndeleteVolumesRequest>) -> Reply<api::UndeleteReply> {
+        on_leader!(&self.engine, request, undelete_volumes, |engine, request| {
+            bin::undelete_all(&engine, request)
+        })
     }
 
     async fn leave_copy(&self, request: Request<api::LeaveCopyRequest>) -> Reply<api::LeaveCopyReply> {

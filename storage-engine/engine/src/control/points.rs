@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
@@ -15,7 +16,9 @@ use tonic::{Request, Response, Status};
 
 use super::volume_leader::{self, Found, Leader};
 use super::{snapshots, update};
+use crate::access;
 use crate::clock::now_unix_s;
+use crate::peers::survey::{Survey, survey};
 use crate::peers::volume_state;
 use crate::peers::{feature_gates, lookup, on_leader, route};
 use crate::reconcile::points::take;
@@ -132,6 +135,9 @@ pub(super) async fn create(
 ) -> Result<Response<api::CreatePointReply>, Status> {
     let api::CreatePointRequest { volume, pod } = request.get_ref();
     let has_points: bool = lookup::volume(&engine.meta.view(), volume)?.policy.protection.points == Some(true);
+    if let Some(node) = access::calling_node(&request).filter(|_| has_points) {
+        require_attached(engine, volume, node).await?;
+    }
     if has_points || route::was_forwarded(&request) {
         match volume_leader::find(engine, &request, volume).await? {
             Found::Elsewhere(mut client) => return client.create_point(route::forward(request.into_inner())).await,
@@ -139,6 +145,28 @@ pub(super) async fn create(
         }
     }
     Ok(Response::new(api::CreatePointReply {}))
+}
+
+/// Otherwise any node could push a volume's points out with new ones.
+async fn require_attached(engine: &Arc<Engine>, name: &str, node: &str) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, name).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, name)?;
+    let seen: Survey = survey(engine, &catalogue, Some(volume)).await;
+    if is_user(volume, &volume_state::leader(volume, &seen)?.holder, node) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!(
+        "node '{node}' may not take a recovery point of volume '{name}', which it has not attached"
+    )))
+}
+
+fn is_user(volume: &VolumeRecord, holder: &str, node: &str) -> bool {
+    holder
+        .parse()
+        .ok()
+        .and_then(ClientId::of_holder)
+        .is_some_and(|own| own.is_called(node))
+        || volume.sharing.clients().any(|own| own.name == node)
 }
 
 /// A pod that gets no point, for lack of space, ends what is known of the workload's revisions.
@@ -197,6 +225,16 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_uses_only_a_volume_that_it_holds() {
+        let mut catalogue: Catalogue = cairn_catalogue::samples::sample(1);
+        let group: cairn_api::ids::GroupId = cairn_catalogue::samples::add_volume(&mut catalogue, "v", 8192, &[1]);
+        let holder: String = ClientId::new("a", 7).unwrap().to_holder().to_string();
+        let found: [bool; 3] = [(&*holder, "a"), (&holder, "b"), ("", "a")]
+            .map(|(holder, node)| is_user(&catalogue.volumes[&group], holder, node));
+        assert_eq!(found, [true, false, false]);
+    }
 
     #[test]
     fn a_time_does_not_fall_through_a_gap_to_an_old_snapshot() {

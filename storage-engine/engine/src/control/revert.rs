@@ -6,14 +6,14 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::history::{Point, Revert};
-use cairn_api::ids::{Epoch, SnapshotId};
+use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{
     Catalogue, Command, Outcome, SnapshotCommand, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand,
-    VolumeRecord, carry_out, decide,
+    VolumeRecord,
 };
 use cairn_core::event::{AttachmentChange, ChangesRequest, Command as CoreCommand, CommandReply, HistoryStep};
 use cairn_core::map::ChangeKind;
@@ -21,9 +21,9 @@ use cairn_core::membership::generation_of;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
-use super::admission::{Turn, turn};
+use super::admission::{Trial, Turn, turn};
 use super::volume_leader::{self, Found, Leader};
-use super::{attach, points, sharing, snapshots};
+use super::{attach, exempt, points, sharing, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, lookup, observe, on_leader, route, volume_state};
@@ -91,31 +91,69 @@ pub(super) async fn plan(
 
 async fn dry_run(engine: &Arc<Engine>, leader: &Leader, write_bytes: u64, keeps_target: bool) -> Result<(), Status> {
     let Leader { catalogue, volume, .. } = leader;
-    admit(engine, catalogue, volume, keeps_target).await?;
+    admit(engine, catalogue, &[(volume, keeps_target)]).await?;
     let seen: Observation = observe::everything(engine, catalogue).await;
     admission::revert(catalogue, &seen, volume, write_bytes).map_err(Status::failed_precondition)
 }
 
-/// Checks the volume's state, and that its limits allow all the snapshots that the revert adds.
-async fn admit(
-    engine: &Arc<Engine>,
-    catalogue: &Catalogue,
-    volume: &VolumeRecord,
-    keeps_target: bool,
-) -> Result<(), Status> {
-    volume_state::admit(engine, catalogue, &volume.name, Operation::Revert).await?;
-    volume_state::check_reserve(catalogue, volume, 1 + usize::from(keeps_target))?;
-    let mut after: Catalogue = catalogue.clone();
-    for _ in 0..=u8::from(keeps_target) {
-        let trial: SnapshotCommand = SnapshotCommand::Create {
-            group: volume.group,
-            name: format!("trial-{}", uuid::Uuid::new_v4()),
-            created_unix_s: 0,
-        };
-        let (_, changes) = decide(&after, &Command::Snapshot(trial)).map_err(route::refuse)?;
-        carry_out(&mut after, catalogue.applied, &changes);
+/// Checks the volumes' states, and that their limits allow all the snapshots that the reverts add. The flag says whether a revert has
+/// yet to keep its target.
+async fn admit(engine: &Arc<Engine>, catalogue: &Catalogue, reverts: &[(&VolumeRecord, bool)]) -> Result<(), Status> {
+    let mut trial: Trial = Trial::new(catalogue);
+    let needed: usize = reverts
+        .iter()
+        .map(|(_, keeps_target)| 1 + usize::from(*keeps_target))
+        .sum();
+    for (volume, keeps_target) in reverts {
+        volume_state::admit(engine, catalogue, &volume.name, Operation::Revert).await?;
+        volume_state::check_reserve(catalogue, volume, 1 + usize::from(*keeps_target))?;
+        for _ in 0..=u8::from(*keeps_target) {
+            let create: SnapshotCommand = SnapshotCommand::Create {
+                group: volume.group,
+                name: format!("trial-{}", uuid::Uuid::new_v4()),
+                created_unix_s: 0,
+            };
+            trial.run(&Command::Snapshot(create)).map_err(|refusal| match needed {
+                1 => refusal,
+                _ => Status::new(
+                    refusal.code(),
+                    format!("it needs {needed} more snapshots, and with them {}", refusal.message()),
+                ),
+            })?;
+        }
     }
     Ok(())
+}
+
+/// On the meta leader.
+pub(super) async fn admit_all(
+    engine: &Arc<Engine>,
+    request: api::AdmitRevertsRequest,
+) -> Result<api::AdmitRevertsReply, Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let (mut reverts, mut writes): (Vec<_>, Vec<_>) = Default::default();
+    for plan in &request.plans {
+        let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(plan.volume_id));
+        let volume: &VolumeRecord = found.ok_or_else(|| Status::not_found("one of the volumes was deleted"))?;
+        reverts.push((volume, plan.is_point));
+        writes.push((volume, plan.write_bytes));
+    }
+    admit(engine, &catalogue, &reverts).await?;
+    let seen: Observation = observe::everything(engine, &catalogue).await;
+    admission::reverts(&catalogue, &seen, &writes).map_err(Status::failed_precondition)?;
+    Ok(api::AdmitRevertsReply {})
+}
+
+/// A reserved volume is reverted only for the request that has reserved it. That was admitted as a whole, so no quota stops it halfway.
+fn actor_of(volume: &VolumeRecord, request: &api::RevertVolumeRequest) -> Result<api::Actor, Status> {
+    match volume.policy.protection.reservation() {
+        None => Ok(api::Actor::default()),
+        Some(own) if own.uid == request.reserved_by => Ok(api::Actor::Cairn),
+        Some(other) => Err(Status::failed_precondition(format!(
+            "it is being reverted for {}: wait for that",
+            other.request
+        ))),
+    }
 }
 
 /// A request that names an existing snapshot repeats the revert which began with it. That holds only while nobody can have written.
@@ -160,12 +198,17 @@ pub(super) async fn revert(
             "the volume was deleted, and another one has its name",
         ));
     }
+    let actor: api::Actor = actor_of(volume, &request)?;
     let mut reverted_epoch: u64 = 0;
     if let Some(undo) = catalogue.snapshot_by_name(volume.group, &request.undo_snapshot) {
         admit_repetition(engine, &catalogue, volume, undo).await?;
     } else {
-        // A client only asks for the check before it keeps a point.
-        admit(engine, &catalogue, volume, request.to.is_empty()).await?;
+        if actor == api::Actor::Cairn {
+            volume_state::check(engine, &catalogue, volume, Operation::Revert).await?;
+        } else {
+            // A client only asks for the check before it keeps a point.
+            admit(engine, &catalogue, &[(volume, request.to.is_empty())]).await?;
+        }
         let turn: Turn<'_> = turn(engine).await?;
         admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes)
             .map_err(Status::failed_precondition)?;
@@ -189,7 +232,7 @@ pub(super) async fn revert(
     };
     let refused: Status =
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
-    let outcome: Outcome = engine.meta.execute(&Command::Undo(command)).await?;
+    let outcome: Outcome = exempt::execute(engine, &Command::Undo(command), actor).await?;
     snapshots::until_taken(engine, volume, outcome, refused).await?;
     progress(
         engine,

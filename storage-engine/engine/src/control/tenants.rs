@@ -13,6 +13,7 @@ use cairn_catalogue::quota::{self, Use};
 use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeKey, VolumeRecord};
 use tonic::Status;
 
+use crate::peers::convert::recode;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, snapshot_space};
 use crate::state::Engine;
@@ -21,8 +22,18 @@ pub(super) async fn set_quota(
     engine: &Arc<Engine>,
     request: api::SetQuotaRequest,
 ) -> Result<api::SetQuotaReply, Status> {
-    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
+    let names_pools: bool = request.quota.as_ref().is_some_and(|own| own.allowed_pools.is_some());
+    feature_gates::catalogue_with(
+        engine,
+        if names_pools {
+            Feature::AllowedPools
+        } else {
+            Feature::Tenancy
+        },
+    )
+    .await?;
     let quota: Option<Quota> = request.quota.map(|own| Quota {
+        allowed_pools: own.allowed_pools.as_ref().map(recode),
         limits: own.limits.into_iter().collect(),
         default_iops: own.default_iops,
         default_bytes_per_s: own.default_bytes_per_s,
@@ -101,6 +112,7 @@ pub(crate) fn describe(catalogue: &Catalogue, only: Option<&str>, seen: Option<&
         default_iops: own.default_iops,
         default_bytes_per_s: own.default_bytes_per_s,
         manager: own.manager.clone(),
+        allowed_pools: own.allowed_pools.as_ref().map(recode),
     };
     all.into_iter()
         .map(|(name, used)| api::Tenant {

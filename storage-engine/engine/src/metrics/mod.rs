@@ -50,6 +50,7 @@ pub struct Metrics {
     pub(crate) blocks_moved: AtomicU64,
     pub(crate) blocks_ordered: AtomicU64,
     pub(crate) segments_emptied: AtomicU64,
+    pub(crate) bin_purged_early: AtomicU64,
     pub(crate) checkpoints: AtomicU64,
     pub(crate) checkpoint_bytes: AtomicU64,
     led: Mutex<BTreeSet<(DiskId, GroupId)>>,

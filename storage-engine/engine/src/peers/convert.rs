@@ -20,6 +20,11 @@ use tonic::Status;
 
 use crate::config::address;
 
+/// Converts a message that the control API and the catalogue define with the same fields.
+pub(crate) fn recode<To: prost::Message + Default>(from: &impl prost::Message) -> To {
+    To::decode(from.encode_to_vec().as_slice()).unwrap_or_default()
+}
+
 /// An id in its text form, refused by the name of its field.
 pub fn parse_id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, Status> {
     text.parse()
@@ -190,6 +195,9 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         bin_s: volume.policy.protection.bin_s,
         recovery_points: volume.policy.protection.points == Some(true),
         claim_manifest: volume.policy.protection.claim.clone().unwrap_or_default(),
+        revision_changes: volume.policy.protection.revision_changes.iter().map(recode).collect(),
+        reverts: volume.policy.protection.reverts.iter().map(recode).collect(),
+        temporary: volume.policy.protection.temporary == Some(true),
         labels: volume.policy.labels.clone().into_iter().collect(),
         ..api::Volume::default()
     }

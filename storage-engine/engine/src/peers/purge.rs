@@ -26,6 +26,8 @@ pub(crate) fn entry(catalogue: &Catalogue, (binned, item): (Binned, Item)) -> Op
         deleted_unix_s: binned.deleted_unix_s,
         until_unix_s: binned.until_unix_s,
         volume: volume.name.clone(),
+        tenant: volume.policy.terms.tenant.clone(),
+        allocated_bytes: None,
         snapshot: snapshot.map(|own| own.name.clone()).unwrap_or_default(),
         size_bytes: snapshot.map_or(volume.size_bytes, |own| own.size_bytes),
         claim: volume.policy.labels.get(labels::CLAIM).cloned().unwrap_or_default(),

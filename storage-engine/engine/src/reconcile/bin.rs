@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::control as api;
@@ -203,9 +204,25 @@ async fn request(engine: &Arc<Engine>, entries: Vec<Entry>, reason: &str) {
                 .get_ref()
                 .entries
                 .iter()
-                .for_each(|own| tracing::info!(own.volume, own.snapshot, reason, "purged from the bin")),
+                .for_each(|own| report(engine, own, reason)),
             Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
         }
+    }
+}
+
+fn report(engine: &Engine, own: &api::BinEntry, reason: &str) {
+    if own.until_unix_s > now_unix_s() {
+        engine.metrics.bin_purged_early.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(
+            own.volume,
+            own.snapshot,
+            own.tenant,
+            own.claim,
+            reason,
+            "purged from the bin before its time"
+        );
+    } else {
+        tracing::info!(own.volume, own.snapshot, reason, "purged from the bin");
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::history::{Point, Rollout};
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::labels::ROLLOUT;
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
@@ -35,6 +35,16 @@ pub(crate) fn take(volume: &VolumeRecord, tag: u64) -> Command {
     let rollout: Option<Point> = rollout
         .filter(|own| !own.previous.is_empty())
         .and_then(|own| Point::of(own.point));
+    let changes = volume
+        .policy
+        .protection
+        .revision_changes
+        .iter()
+        .filter(|own| !own.from.is_empty());
+    let rollouts: Vec<Point> = changes
+        .filter_map(|own| Point::of(SnapshotId(own.point)))
+        .chain(rollout)
+        .collect();
     Command::History(
         volume.group,
         HistoryStep::TakePoint {
@@ -42,7 +52,7 @@ pub(crate) fn take(volume: &VolumeRecord, tag: u64) -> Command {
                 unix_s: now_unix_s(),
                 tag,
             },
-            rollout,
+            rollouts,
         },
     )
 }

@@ -127,7 +127,10 @@ impl World {
             unix_s: self.unix_s,
             tag: 0,
         };
-        if self.step(HistoryStep::TakePoint { point, rollout: None }) {
+        if self.step(HistoryStep::TakePoint {
+            point,
+            rollouts: Vec::new(),
+        }) {
             self.moments.insert(point.id(), self.volume.content.clone());
         }
         if self.last_id.get() == 0 || self.rng.chance(20) {

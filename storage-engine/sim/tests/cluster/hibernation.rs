@@ -146,7 +146,7 @@ fn only_a_point_that_is_needed_wakes_a_volume() {
                     VOLUME,
                     HistoryStep::TakePoint {
                         point: Point { unix_s, tag: 0 },
-                        rollout: None,
+                        rollouts: Vec::new(),
                     },
                 ),
             );

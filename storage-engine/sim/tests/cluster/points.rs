@@ -62,7 +62,7 @@ fn the_oldest_points_of_an_idle_volume_give_way_to_another_volume() {
     let (mut cluster, spec, tenth) = start();
     let take = |unix_s: u64| HistoryStep::TakePoint {
         point: Point { unix_s, tag: 0 },
-        rollout: None,
+        rollouts: Vec::new(),
     };
     for round in 1..=7 {
         write(&mut cluster, 0, &spec, 0..tenth, round);

@@ -1028,6 +1028,15 @@ pub struct Protection {
     /// version 12 of the rules
     #[prost(message, optional, tag = "4")]
     pub rewrite: ::core::option::Option<Rewrite>,
+    /// version 12
+    #[prost(message, repeated, tag = "5")]
+    pub revision_changes: ::prost::alloc::vec::Vec<RevisionChange>,
+    /// version 12
+    #[prost(message, repeated, tag = "6")]
+    pub reverts: ::prost::alloc::vec::Vec<RevertRecord>,
+    /// version 12
+    #[prost(bool, optional, tag = "7")]
+    pub temporary: ::core::option::Option<bool>,
 }
 /// A copy's replacement of a volume's content.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1200,6 +1209,9 @@ pub struct Quota {
     pub default_bytes_per_s: u64,
     #[prost(string, tag = "4")]
     pub manager: ::prost::alloc::string::String,
+    /// version 12 of the rules
+    #[prost(message, optional, tag = "5")]
+    pub allowed_pools: ::core::option::Option<PoolNames>,
 }
 /// What one engine process has served of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1464,4 +1476,65 @@ pub struct Delta {
     pub removed_snapshots: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, repeated, tag = "7")]
     pub removed_quotas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolNames {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionChange {
+    #[prost(uint64, tag = "1")]
+    pub point: u64,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub after_job: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertRecord {
+    #[prost(string, tag = "1")]
+    pub uid: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub request: ::prost::alloc::string::String,
+    #[prost(enumeration = "RevertStage", tag = "3")]
+    pub stage: i32,
+    #[prost(string, tag = "4")]
+    pub kept: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub expires_unix_s: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RevertStage {
+    Unspecified = 0,
+    Prepared = 1,
+    Reserved = 2,
+    Reverted = 3,
+}
+impl RevertStage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REVERT_STAGE_UNSPECIFIED",
+            Self::Prepared => "REVERT_STAGE_PREPARED",
+            Self::Reserved => "REVERT_STAGE_RESERVED",
+            Self::Reverted => "REVERT_STAGE_REVERTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REVERT_STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REVERT_STAGE_PREPARED" => Some(Self::Prepared),
+            "REVERT_STAGE_RESERVED" => Some(Self::Reserved),
+            "REVERT_STAGE_REVERTED" => Some(Self::Reverted),
+            _ => None,
+        }
+    }
 }

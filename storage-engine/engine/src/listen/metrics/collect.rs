@@ -500,6 +500,11 @@ fn whole(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             "Peers' connections that were refused",
             load(&metrics.links_refused),
         ),
+        (
+            "cairn_bin_purged_early",
+            "Entries that were purged from the bin before their time",
+            load(&metrics.bin_purged_early),
+        ),
     ] {
         counter(encoder.encode_descriptor(name, help, None, MetricType::Counter)?, value)?;
     }
