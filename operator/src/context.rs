@@ -19,13 +19,11 @@ use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::conditions::{Finding, State};
 use crate::crds::StorageNode;
-pub(crate) use crate::error::Error;
+pub(crate) use crate::error::{Error, RETRY_PAUSE};
 use crate::hooks::Hooks;
 use crate::metrics::Metrics;
 use crate::pki::certificates::Certificates;
 
-/// How long a controller waits after an error before it tries again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(3);
 /// The longest note of an event, in bytes.
 const NOTE_BYTES_MAX: usize = 1000;
 
@@ -128,7 +126,7 @@ impl Context {
         range: RangeInclusive<Duration>,
     ) -> Duration {
         let reasons: Vec<&str> = findings.iter().map(|finding| finding.reason).collect();
-        let subject: String = format!("{}/{}", K::kind(&()), object.name_any());
+        let subject: String = format!("{}/{:?}/{}", K::kind(&()), object.namespace(), object.name_any());
         let state: String = format!("{:?} {reasons:?}", object.meta().generation);
         let longest: Duration = *range.end();
         let pause: Duration = self.backoff.pause(&subject, &state, range, Instant::now());

@@ -1,5 +1,10 @@
 //! The errors that make a reconciliation fail.
 
+use std::time::Duration;
+
+/// How long a controller waits after an error before it tries again.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
 /// Why a reconciliation ended early. Each is tried again.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

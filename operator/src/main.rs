@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`crds`] | defines the custom resources |
+//! | [`decoding`] | keeps one odd object from stopping a list, a watch or a controller |
 //! | [`cluster`], [`node`], [`pool`] | reconcile `StorageCluster`, `StorageNode` and `StoragePool` |
 //! | [`schedule`] | takes scheduled snapshots |
 //! | [`hooks`] | runs commands in pods around scheduled snapshots and backups |
@@ -34,6 +35,7 @@ mod compat;
 mod conditions;
 mod context;
 mod crds;
+mod decoding;
 mod defaults;
 mod directories;
 mod drain;

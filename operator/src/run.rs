@@ -13,8 +13,8 @@ use crate::args::OperatorArgs;
 use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
-    affinity, branch, certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node,
-    pool, quota, revert, schedule, volume,
+    affinity, branch, certificate_renewal, changed_blocks, cluster, decoding, defaults, drain, failover, leader,
+    metrics, node, pool, quota, revert, schedule, volume,
 };
 
 /// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
@@ -34,7 +34,7 @@ pub(crate) fn client(config: &Config, silence_max: Duration) -> anyhow::Result<C
     config.connect_timeout = Some(CONNECT_TIME_MAX.min(silence_max / 2));
     config.read_timeout = Some(silence_max);
     config.write_timeout = Some(ANSWER_TIME_MAX.min(silence_max));
-    Ok(Client::try_from(config)?)
+    Ok(decoding::client(config)?)
 }
 
 /// Runs until a signal ends it.

@@ -25,7 +25,7 @@ const ESTABLISHED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Creates or updates the CRDs in `dir`. Then creates those of `classes` that are absent; Helm adopts them at the next upgrade.
 pub(crate) async fn install(dir: &Path, classes: &[String]) -> Result<()> {
-    let client: Client = Client::try_default().await?;
+    let client: Client = crate::decoding::client(kube::Config::infer().await?)?;
     let (api, params): (Api<Crd>, PatchParams) = (Api::all(client.clone()), PatchParams::apply(MANAGER));
     let crds: Vec<Crd> = read(dir)?;
     refuse_others(&api, &crds).await?;

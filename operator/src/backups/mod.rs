@@ -24,7 +24,7 @@ use kube::{Client, Config};
 
 use crate::args::BackupArgs;
 use crate::crds::{BackupSchedule, BackupTarget};
-use crate::run;
+use crate::{decoding, run};
 use metrics::Metrics;
 use pod::Pod;
 use targets::Targets;
@@ -73,8 +73,8 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
 }
 
 async fn look(pod: &Pod, targets: &mut Targets, worker: &mut Worker, metrics: &Metrics) -> Result<()> {
-    let wished: Vec<BackupTarget> = Api::all(pod.client.clone()).list(&ListParams::default()).await?.items;
-    let schedules: Vec<BackupSchedule> = Api::all(pod.client.clone()).list(&ListParams::default()).await?.items;
+    let wished: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
+    let schedules: Vec<BackupSchedule> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
     metrics.set(&wished, &schedules);
     targets.look(pod, &wished, worker).await?;
     let mut result: Result<()> = sleep::look(pod, targets, worker).await;

@@ -48,7 +48,10 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks
 }
 
 fn bytes_per_s(plan: &Plan) -> Option<u64> {
-    plan.schedule.spec.mib_per_second.map(|mib| u64::from(mib) << 20)
+    plan.schedule
+        .spec
+        .mib_per_second
+        .map(|mib| mib.min(u32::MAX.into()) << 20)
 }
 
 fn back_up(

@@ -20,23 +20,21 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use cairn_api::control::{CreateSnapshotsTogetherRequest, GetNodeRequest};
 use cairn_client::{Engines, Kind};
-use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
-use kube::runtime::controller::{Action, Controller};
-use kube::runtime::watcher;
+use kube::runtime::controller::Action;
 use serde_json::Value;
 
 use self::grant::{Granted, Refusal, refuse};
 use self::imports::{Imports, import_name, own_volume, snapshot_name};
 use self::plan::Plan;
 use crate::conditions::{Finding, State, conditions, news};
-use crate::context::{Context, Error, RETRY_PAUSE, write_status};
+use crate::context::{Context, Error, write_status};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchStatus};
-use crate::{binding, claims, engines, health};
+use crate::{binding, claims, decoding, engines, health};
 
 const MANAGER: &str = "cairn-operator-branch";
 const BRANCHED: &str = "Branched";
@@ -49,21 +47,12 @@ pub(crate) async fn run(context: Arc<Context>) {
     if !context.args.branches {
         return;
     }
-    let on_error = |_, error: &Error, _| {
-        tracing::warn!(%error, "cannot reconcile a VolumeBranch; retrying");
-        Action::requeue(RETRY_PAUSE)
-    };
-
-    let controller = Controller::new(
-        Api::<VolumeBranch>::all(context.watching.clone()),
-        watcher::Config::default(),
-    );
     tokio::join!(
-        Box::pin(
-            controller
-                .run(reconcile, on_error, Arc::clone(&context))
-                .for_each(async |_| ())
-        ),
+        Box::pin(decoding::control(
+            context.watching.clone(),
+            Arc::clone(&context),
+            reconcile
+        )),
         Box::pin(sweep::run(&context))
     );
 }

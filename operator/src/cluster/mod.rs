@@ -62,7 +62,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             on_error,
             context,
         )
-        .for_each(async |_| ())
+        .for_each(crate::decoding::log)
         .await;
 }
 

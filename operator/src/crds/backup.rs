@@ -147,7 +147,7 @@ pub(crate) struct BackupScheduleSpec {
     /// otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
-    pub(crate) mib_per_second: Option<u32>,
+    pub(crate) mib_per_second: Option<u64>,
     /// Suspend the schedule: no backups are created or deleted while this is true.
     #[serde(default)]
     pub(crate) suspend: bool,

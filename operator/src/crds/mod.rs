@@ -13,6 +13,7 @@ mod branch;
 mod cluster;
 mod copy;
 mod engine;
+mod kind;
 mod node;
 mod pool;
 mod quota;
@@ -24,7 +25,6 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::CustomResourceExt;
 use serde_json::Value;
 
 pub(crate) use backup::{
@@ -38,6 +38,7 @@ pub(crate) use cluster::Vault;
 pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterStatus};
 pub(crate) use copy::{InitialRole, VolumeCopy, VolumeCopyStatus};
 pub(crate) use engine::{EngineSpec, FailoverSpec};
+pub(crate) use kind::{Decoder, Kind, Shape};
 pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
@@ -50,21 +51,26 @@ pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 13] {
-    [
-        ("backups.yaml", Backup::crd()),
-        ("backupschedules.yaml", BackupSchedule::crd()),
-        ("backuptargets.yaml", BackupTarget::crd()),
-        ("snapshotschedules.yaml", SnapshotSchedule::crd()),
-        ("storageclusters.yaml", StorageCluster::crd()),
-        ("storagenodes.yaml", StorageNode::crd()),
-        ("storagepools.yaml", StoragePool::crd()),
-        ("storagequotas.yaml", StorageQuota::crd()),
-        ("volumebranches.yaml", VolumeBranch::crd()),
-        ("volumecopies.yaml", VolumeCopy::crd()),
-        ("volumegrants.yaml", VolumeGrant::crd()),
-        ("volumereverts.yaml", VolumeRevert::crd()),
-        ("volumes.yaml", Volume::crd()),
+fn all() -> impl Iterator<Item = (&'static str, CustomResourceDefinition)> {
+    kinds().into_iter().map(|kind| (kind.file, kind.definition))
+}
+
+/// A row here gives a kind its file, its place in [`crate::decoding`], and the test with generated objects.
+pub(crate) fn kinds() -> Vec<Kind> {
+    vec![
+        Kind::of::<Backup>("backups.yaml"),
+        Kind::of::<BackupSchedule>("backupschedules.yaml"),
+        Kind::of::<BackupTarget>("backuptargets.yaml"),
+        Kind::of::<SnapshotSchedule>("snapshotschedules.yaml"),
+        Kind::of::<StorageCluster>("storageclusters.yaml"),
+        Kind::of::<StorageNode>("storagenodes.yaml"),
+        Kind::of::<StoragePool>("storagepools.yaml"),
+        Kind::of::<StorageQuota>("storagequotas.yaml"),
+        Kind::of::<VolumeBranch>("volumebranches.yaml"),
+        Kind::of::<VolumeCopy>("volumecopies.yaml"),
+        Kind::of::<VolumeGrant>("volumegrants.yaml"),
+        Kind::of::<VolumeRevert>("volumereverts.yaml"),
+        Kind::of::<Volume>("volumes.yaml"),
     ]
 }
 

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use self::spec::Spec;
+use crate::decoding;
 
 /// As a label it names the owner, and as an annotation it holds a token and the commands.
 const PENDING: &str = "cairn.storage/hook-pending";
@@ -95,7 +96,7 @@ impl Hooks {
     pub(crate) async fn new(owner: &'static str, namespaces: &[String]) -> kube::Result<Self> {
         let mut config: Config = Config::infer().await.map_err(kube::Error::InferConfig)?;
         config.read_timeout = None;
-        let client: Client = Client::try_from(config)?;
+        let client: Client = decoding::client(config)?;
         Ok(Self {
             recorder: Recorder::new(client.clone(), "cairn-hooks".into()),
             client,

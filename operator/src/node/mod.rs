@@ -100,7 +100,7 @@ pub(crate) async fn run(context: Arc<Context>) {
                 .concurrency(engines::ASKED_MAX),
         )
         .run(reconcile, on_error, shared)
-        .for_each(async |_| ());
+        .for_each(crate::decoding::log);
     tokio::join!(controller, keep_volumes);
 }
 

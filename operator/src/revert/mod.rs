@@ -12,18 +12,16 @@ use cairn_api::control::{RevertPlan, RevertProgress};
 use cairn_api::history::UNDO_PREFIX;
 use cairn_api::units::ByteSize;
 use cairn_client::{Engines, Failure, Kind, revert};
-use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::Api;
-use kube::runtime::controller::{Action, Controller};
-use kube::runtime::watcher;
+use kube::runtime::controller::Action;
 
 use crate::conditions::{Finding, State, conditions, news};
-use crate::context::{Context, Error, RETRY_PAUSE, write_status};
+use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
-use crate::{engines, health, pods};
+use crate::{decoding, engines, health, pods};
 
 const MANAGER: &str = "cairn-operator-revert";
 const WAIT_S_MAX: i64 = 3600;
@@ -35,17 +33,7 @@ const RESTORED: &str = "velero.io/restore-name";
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
-    let on_error = |_, error: &Error, _| {
-        tracing::warn!(%error, "cannot reconcile a VolumeRevert; retrying");
-        Action::requeue(RETRY_PAUSE)
-    };
-    Controller::new(
-        Api::<VolumeRevert>::all(context.watching.clone()),
-        watcher::Config::default(),
-    )
-    .run(reconcile, on_error, context)
-    .for_each(async |_| ())
-    .await;
+    decoding::control(context.watching.clone(), context, reconcile).await;
 }
 
 fn has_reason(object: &VolumeRevert, reasons: &[&str]) -> bool {
@@ -63,8 +51,7 @@ fn waiting(why: String) -> Finding {
 async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
     let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
     // The cache may lack the last status.
-    let Some(object) = reverts
-        .get_opt(&cached.name_any())
+    let Some(object) = decoding::get(&reverts, &cached.name_any())
         .await?
         .filter(|own| !has_reason(own, &[REVERTED, FAILED]) && own.metadata.deletion_timestamp.is_none())
     else {

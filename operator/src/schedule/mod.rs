@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -27,8 +26,9 @@ use self::claims::Claim;
 use self::round::Attempts;
 pub(crate) use self::snapshot::ScheduledSnapshot;
 use crate::conditions::{Finding, State, conditions, news, ready};
-use crate::context::{Context, Error, RETRY_PAUSE, write_status};
+use crate::context::{Context, Error, write_status};
 use crate::crds::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
+use crate::decoding;
 
 /// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-schedule";
@@ -48,14 +48,10 @@ pub(crate) async fn run(context: Arc<Context>) {
     let (port, store) = (context.metrics.clone(), controller.store());
     let _telling = port.tell("schedules", move || metrics::text(&store.state()));
     let attempts: Arc<Attempts> = Arc::default();
-    controller
-        .run(
-            |schedule, context| reconcile(schedule, context, Arc::clone(&attempts)),
-            on_error,
-            context,
-        )
-        .for_each(async |_| ())
-        .await;
+    decoding::drive(controller, context, move |schedule, context| {
+        reconcile(schedule, context, Arc::clone(&attempts))
+    })
+    .await;
 }
 
 async fn reconcile(
@@ -246,13 +242,6 @@ fn recent(
         first.name
     );
     (Finding::new("Recent", State::Bad, "Overdue", message), false)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]
-fn on_error(schedule: Arc<SnapshotSchedule>, error: &Error, _: Arc<Context>) -> Action {
-    let (namespace, name) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
-    tracing::warn!(namespace, schedule = name, %error, "cannot reconcile a snapshot schedule; retrying");
-    Action::requeue(RETRY_PAUSE)
 }
 
 #[cfg(test)]

@@ -79,16 +79,9 @@ const OPERATOR: &str = "operator/src";
 const OPERATOR_ROWS: Rows = &[
     &["drain_verdict", "fakes", "hash"],
     &["backup_owner", "binding"],
-    &[
-        "args",
-        "backoff",
-        "claims",
-        "conditions",
-        "crds",
-        "error",
-        "hooks",
-        "pods",
-    ],
+    &["args", "backoff", "claims", "conditions", "crds", "error", "pods"],
+    &["decoding"],
+    &["hooks"],
     &["cache", "directories", "metrics", "owners", "pki"],
     &["context"],
     &[

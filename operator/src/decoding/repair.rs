@@ -1,0 +1,87 @@
+//! Mends JSON from the API server in one pass, without knowing its kind.
+//!
+//! Kubernetes' own kinds and all metadata are written from Go types, which differ from ours in two ways. Their times have
+//! a wider range, and `managedFields` can be nested more deeply than serde_json reads. The latter is why this works on text.
+
+use std::ops::Range;
+
+use super::times;
+
+/// Half of serde_json's limit, and more than any typed field has.
+const DEPTH_MAX: usize = 64;
+/// Maps of text that is copied or compared, and never decoded as a time.
+const VERBATIM: [&str; 3] = ["annotations", "data", "volumeAttributes"];
+
+/// The same JSON with readable times, and with `null` for what is nested too deeply.
+pub(super) fn repaired(json: String) -> String {
+    let edits: Vec<(Range<usize>, String)> = edits(&json);
+    if edits.is_empty() {
+        return json;
+    }
+    let (mut mended, mut copied): (String, usize) = (String::with_capacity(json.len()), 0);
+    for (range, text) in edits {
+        mended.extend([&json[copied..range.start], &text]);
+        copied = range.end;
+    }
+    mended + &json[copied..]
+}
+
+fn edits(json: &str) -> Vec<(Range<usize>, String)> {
+    let bytes: &[u8] = json.as_bytes();
+    let mut edits: Vec<(Range<usize>, String)> = Vec::new();
+    let (mut at, mut depth, mut too_deep_from): (usize, usize, usize) = (0, 0, 0);
+    let (mut key, mut is_verbatim): (&str, bool) = ("", false);
+    while at < bytes.len() {
+        match bytes[at] {
+            b'"' => {
+                let range: Range<usize> = at + 1..closing_quote(bytes, at + 1);
+                (at, key) = (range.end, &json[range.clone()]);
+                if !is_verbatim && depth <= DEPTH_MAX && matches!(key.as_bytes(), [b'0'..=b'9' | b'-', ..]) {
+                    edits.extend(times::repaired(key).map(|time| (range, time)));
+                }
+            }
+            b'{' | b'[' => {
+                if depth == DEPTH_MAX {
+                    too_deep_from = at;
+                }
+                (depth, is_verbatim, key) = (depth + 1, VERBATIM.contains(&key), "");
+            }
+            b'}' | b']' => {
+                (depth, is_verbatim) = (depth.saturating_sub(1), false);
+                if depth == DEPTH_MAX {
+                    edits.push((too_deep_from..at + 1, "null".to_owned()));
+                }
+            }
+            b',' => key = "",
+            _ => {}
+        }
+        at += 1;
+    }
+    edits
+}
+
+fn closing_quote(bytes: &[u8], mut at: usize) -> usize {
+    while at < bytes.len() && bytes[at] != b'"' {
+        at += if bytes[at] == b'\\' { 2 } else { 1 };
+    }
+    at.min(bytes.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_is_taken_for_structure() {
+        let json = |time: &str| {
+            format!(
+                r#"[{{"a":"ä\"{{[\\","b":"data"}},{{"c":"{time}","data":{{"d":"9999-12-31T23:59:59Z"}},"e":"{time}"}}]"#
+            )
+        };
+        let odd: String = json("9999-12-31T23:59:59Z");
+        assert_eq!(repaired(odd.clone()), json("9999-12-30T22:00:00Z"));
+        for (end, _) in odd.char_indices() {
+            assert_eq!(repaired(odd[..end].to_owned()).len(), end);
+        }
+    }
+}

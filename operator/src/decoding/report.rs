@@ -1,0 +1,82 @@
+//! Says in a resource's status that it is unreadable. The writes happen in the background and in turn, so no list waits.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hyper::Request;
+use hyper::header::CONTENT_TYPE;
+use kube::Client;
+use serde_json::{Value, json};
+
+use crate::conditions::{Finding, State, conditions};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(super) struct Reporter {
+    client: Client,
+    /// The patches that wait for their turn, by their objects' paths.
+    waiting: Arc<Mutex<BTreeMap<String, Value>>>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Reporter {
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client,
+            waiting: Arc::default(),
+            turn: Arc::default(),
+        }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, Value>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does nothing if the status says so already.
+    pub(super) fn report(&self, path: String, object: &Value, error: &serde_json::Error, has_status: bool) {
+        let error: String = error.to_string();
+        // The position is one in our own copy.
+        let why: &str = error.rsplit_once(" at line ").map_or(&error, |(why, _)| why);
+        let message: String = format!("Cairn cannot read the spec, so correct it or delete the object: {why:.300}");
+        let finding: Finding = Finding::new("Ready", State::Bad, "Unreadable", message);
+        let (metadata, shown): (&Value, &Value) = (&object["metadata"], &object["status"]["conditions"][0]);
+        let generation: i64 = metadata["generation"].as_i64().unwrap_or_default();
+        if shown["reason"] == finding.reason && shown["observedGeneration"] == generation {
+            return;
+        }
+        tracing::warn!(path, note = finding.message, "an object is unreadable");
+        let patch: Value = json!({
+            "metadata": {"resourceVersion": metadata["resourceVersion"]},
+            "status": {"conditions": conditions(&[], &[finding], generation)},
+        });
+        if has_status && self.waiting().insert(path.clone(), patch).is_none() {
+            tokio::spawn(self.clone().deliver(path));
+        }
+    }
+
+    async fn deliver(self, path: String) {
+        let _turn = self.turn.lock().await;
+        let Some(patch) = self.waiting().remove(&path) else {
+            return;
+        };
+        for _ in 0..3 {
+            match self.write(&path, &patch).await {
+                Ok(_) => return,
+                // It is another pod's to report, it is gone, or it has changed and will be seen again.
+                Err(kube::Error::Api(status)) if [403, 404, 409].contains(&status.code) => return,
+                Err(error) => tracing::warn!(path, %error, "cannot report an unreadable object"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn write(&self, path: &str, patch: &Value) -> kube::Result<String> {
+        let request: Request<Vec<u8>> = Request::patch(format!("{path}/status?fieldManager=cairn-decoding"))
+            .header(CONTENT_TYPE, "application/merge-patch+json")
+            .body(patch.to_string().into_bytes())
+            .map_err(kube::Error::HttpError)?;
+        self.client.request_text(request).await
+    }
+}
