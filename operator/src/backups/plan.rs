@@ -314,4 +314,20 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn no_schedule_that_the_schema_accepts_panics_hangs_or_expires_the_newest_backup() {
+        crate::decoding::extremes::survives(|schedules: &[BackupSchedule]| {
+            let all: Vec<Listed> = [backups("a", 9), backups("b", 9)].concat();
+            for schedule in schedules {
+                let (mut schedule, usual): (BackupSchedule, Plan) = (schedule.clone(), plan("here", 9));
+                schedule.metadata = usual.schedule.metadata;
+                let calendar: Calendar = Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref())
+                    .unwrap_or(usual.calendar);
+                let plan: Plan = Plan::new(&schedule, calendar, usual.claims, usual.owner, usual.now);
+                assert!(!days(&plan.expired(&all)).contains(&9));
+                assert!(days(&plan.unproved(&all)).iter().all(|day| *day == 9));
+            }
+        });
+    }
 }

@@ -91,12 +91,15 @@ fn matches(pattern: &str, text: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
-    let Some(text) = text.strip_prefix(start) else {
-        return false;
-    };
-    (0..=text.len())
-        .filter(|at| text.is_char_boundary(*at))
-        .any(|at| matches(rest, &text[at..]))
+    let (middle, end): (&str, &str) = rest.rsplit_once('*').unwrap_or(("", rest));
+    text.strip_prefix(start)
+        .and_then(|text| text.strip_suffix(end))
+        .and_then(|text| {
+            middle
+                .split('*')
+                .try_fold(text, |left, part| Some(left.split_once(part)?.1))
+        })
+        .is_some()
 }
 
 #[cfg(test)]
@@ -104,6 +107,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::crds::{StoragePool, StorageQuota};
+    use crate::decoding::extremes::survives;
 
     fn device() -> DeviceStatus {
         DeviceStatus {
@@ -147,5 +152,23 @@ mod tests {
         ] {
             assert!(object(bad).is_some());
         }
+    }
+
+    #[test]
+    fn no_selector_or_size_that_a_schema_accepts_panics_or_hangs() {
+        survives(|pools: &[StoragePool]| {
+            let device: DeviceStatus = DeviceStatus {
+                model: "a".repeat(60),
+                ..DeviceStatus::default()
+            };
+            for pool in pools {
+                Selector::new(&pool.spec.selector, &[]).objection("a", &device);
+            }
+        });
+        survives(|quotas: &[StorageQuota]| {
+            for size in quotas.iter().filter_map(|quota| quota.spec.capacity.as_ref()) {
+                assert!(bytes(&size.0).is_some(), "{size:?} would be no limit");
+            }
+        });
     }
 }

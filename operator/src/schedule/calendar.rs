@@ -1,10 +1,15 @@
 //! Parses a cron schedule with its time zone, and computes when it is due.
+//!
+//! Tenants choose the schedule, the zone and the recorded times, so every search is bounded. cronexpr only ever sees UTC: it loops
+//! for ever where clocks go back by half an hour.
 
 use cronexpr::{Crontab, MakeTimestamp};
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// How far a search goes: from one leap day to the next.
+const HORIZON: SignedDuration = SignedDuration::from_hours(24 * (4 * 365 + 1));
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
 /// How far the clocks of two machines may differ.
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// Names for schedules that many people have.
@@ -46,7 +51,7 @@ impl Calendar {
                 "the schedule \"{schedule}\" has to have five fields: minute, hour, day of the month, month, day of the week; \"0 * * * *\" is every hour"
             ));
         }
-        let times = cronexpr::parse_crontab(&format!("{fields} {name}"));
+        let times = cronexpr::parse_crontab(&format!("{fields} UTC"));
         let times = times.map_err(|error| format!("the schedule \"{schedule}\" is invalid: {error}"))?;
         Ok(Self { times, zone })
     }
@@ -58,18 +63,38 @@ impl Calendar {
         } else {
             since
         };
-        // After a long pause only the last day is looked at, unless it was never time then.
-        let yesterday = now.checked_sub(DAY).unwrap_or(since);
-        [since.max(yesterday), since].into_iter().find_map(|begin| {
-            let times = std::iter::successors(self.next(begin), |time| self.next(*time));
-            times.take_while(|time| *time <= now).last()
-        })
+        let after = |time: Timestamp| self.next(time).filter(|next| *next <= now);
+        // A bisection: it was time at `last`, and never after `end`.
+        let (mut last, mut end): (Timestamp, Timestamp) = (after(since.max(now.checked_sub(HORIZON).ok()?))?, now);
+        while end.duration_since(last) >= SECOND {
+            let middle: Timestamp = last + end.duration_since(last) / 2;
+            match after(middle) {
+                Some(later) => last = later,
+                None => end = middle,
+            }
+        }
+        Some(last)
     }
 
-    /// The next time after `now`.
+    /// The next time after `now`. A local time that the clocks skip does not count, and one that they repeat counts twice.
     pub(crate) fn next(&self, now: Timestamp) -> Option<Timestamp> {
-        let found = self.times.find_next(MakeTimestamp(now));
-        found.ok().map(|time| time.timestamp())
+        // cronexpr panics near the end of time.
+        now.checked_add(HORIZON * 3).ok()?;
+        let (mut from, mut offset): (Timestamp, Offset) = (now, self.zone.to_offset(now));
+        let mut changes = self.zone.following(now);
+        while from.duration_since(now) <= HORIZON {
+            let shift: SignedDuration = offset.duration_since(Offset::UTC);
+            let local: Zoned = self
+                .times
+                .find_next(MakeTimestamp(from.checked_add(shift).ok()?))
+                .ok()?;
+            let found: Timestamp = local.timestamp().checked_sub(shift).ok()?;
+            match changes.next().filter(|change| change.timestamp() <= found) {
+                Some(change) => (from, offset) = (change.timestamp() - SECOND, change.offset()),
+                None => return Some(found),
+            }
+        }
+        None
     }
 
     pub(super) fn here(&self, time: Timestamp) -> Zoned {
@@ -127,6 +152,23 @@ mod tests {
         ] {
             let refused = Calendar::new(schedule, zone).unwrap_err();
             assert!(refused.contains(words), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_follows_the_changes_of_the_clocks() {
+        for (schedule, zone, now, next) in [
+            ("30 2 * * *", "Europe/Berlin", "03-28T12:00", "03-30T00:30"),
+            ("0 3 * * *", "Europe/Berlin", "03-28T12:00", "03-29T01:00"),
+            ("30 2 * * *", "Europe/Berlin", "10-25T00:30", "10-25T01:30"),
+            ("0 12 * * *", "Australia/Lord_Howe", "04-04T12:00", "04-05T01:30"),
+        ] {
+            let [now, next]: [Timestamp; 2] = [now, next].map(|time| at(&format!("2026-{time}:00Z")));
+            let calendar: Calendar = Calendar::new(schedule, Some(zone)).unwrap();
+            assert_eq!(
+                [calendar.next(now), calendar.due(Timestamp::UNIX_EPOCH, next)],
+                [Some(next); 2]
+            );
         }
     }
 }

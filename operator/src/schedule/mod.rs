@@ -246,6 +246,11 @@ fn recent(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use kube::api::ListParams;
+    use kube::core::{Request, Selector};
+
     use super::*;
     use crate::crds::SnapshotScheduleSpec;
 
@@ -300,5 +305,49 @@ mod tests {
             [reason("01T12:05:00"), reason("01T12:06:00")],
             ["AsScheduled", "Overdue"]
         );
+    }
+
+    #[test]
+    fn no_schedule_that_the_schema_accepts_panics_or_hangs() {
+        decoding::extremes::survives(|all: &[SnapshotSchedule]| {
+            let now: Timestamp = at("01T12:00:00");
+            let times: Vec<Timestamp> = all
+                .iter()
+                .filter_map(|own| Some(own.status.as_ref()?.last_scheduled.as_ref()?.0))
+                .collect();
+            let taken: Vec<ScheduledSnapshot> = times
+                .iter()
+                .map(|at| ScheduledSnapshot {
+                    name: at.to_string(),
+                    claim: String::new(),
+                    at: *at,
+                    is_good: true,
+                    is_cut: true,
+                    problem: None,
+                })
+                .collect();
+            let texts: BTreeSet<&str> = all.iter().map(|own| own.spec.schedule.as_str()).collect();
+            let zones: BTreeSet<Option<&str>> = all.iter().map(|own| own.spec.time_zone.as_deref()).collect();
+            let calendars = texts
+                .iter()
+                .flat_map(|text| zones.iter().flat_map(|zone| Calendar::new(text, *zone)));
+            for calendar in calendars {
+                for time in &times {
+                    assert!(calendar.next(*time).is_none_or(|next| next > *time));
+                    assert!(calendar.due(*time, now).is_none_or(|due| due <= now));
+                }
+            }
+            let daily: Calendar = Calendar::new("@daily", None).unwrap();
+            for mut schedule in all.iter().cloned() {
+                assert!(daily.expired(taken.iter().collect(), &schedule.spec.keep, now).len() < taken.len());
+                if let Ok(selector) = Selector::try_from(schedule.spec.claims.clone()) {
+                    Request::new("/claims")
+                        .list(&ListParams::default().labels_from(&selector))
+                        .unwrap();
+                }
+                schedule.spec.schedule = "@daily".to_owned();
+                metrics::text(&[schedule.into()]);
+            }
+        });
     }
 }
