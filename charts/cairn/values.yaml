@@ -137,6 +137,8 @@ backups:
 hooks:
   # The existing namespaces in whose pods the operator and the backup pod may run commands.
   namespaces: []
+  # How long one run of a schedule waits for all its hooks together.
+  deadline: 10m
 
 quotas:
   # Enforces the `classes` of StorageQuotas with a ValidatingAdmissionPolicy (docs/operations/quotas.md).

@@ -31,9 +31,8 @@ pub(crate) struct OperatorArgs {
     /// Move a volume to the bin when it has had no PersistentVolume for this long, such as 7d. Never, unless set.
     #[arg(long, env = "CAIRN_ORPHANS_TO_BIN_AFTER", value_name = "TIME", value_parser = parse_wait)]
     pub(crate) orphans_to_bin_after: Option<std::time::Duration>,
-    /// The namespaces whose pods' snapshot hooks are run.
-    #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
-    pub(crate) hook_namespaces: Vec<String>,
+    #[command(flatten)]
+    pub(crate) hooks: HookArgs,
     /// Carry out VolumeBranch objects.
     #[arg(long, env = "CAIRN_BRANCHES")]
     pub(crate) branches: bool,
@@ -72,12 +71,22 @@ pub(crate) struct BackupArgs {
     /// Listen address for /metrics and /healthz.
     #[arg(long, default_value = "[::]:7413", value_name = "ADDRESS")]
     pub(crate) metrics: std::net::SocketAddr,
-    /// The namespaces whose pods' snapshot hooks are run.
-    #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
-    pub(crate) hook_namespaces: Vec<String>,
+    #[command(flatten)]
+    pub(crate) hooks: HookArgs,
     /// Carry out VolumeCopy objects.
     #[arg(long, env = "CAIRN_COPIES")]
     pub(crate) copies: bool,
+}
+
+/// Where snapshot hooks run, and for how long.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct HookArgs {
+    /// The namespaces whose pods' snapshot hooks are run.
+    #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) hook_namespaces: Vec<String>,
+    /// How long one run of a schedule waits for all its hooks together.
+    #[arg(long, env = "CAIRN_HOOK_DEADLINE", value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
+    pub(crate) hook_deadline: std::time::Duration,
 }
 
 fn parse_wait(text: &str) -> Result<std::time::Duration, &'static str> {

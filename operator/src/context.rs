@@ -70,7 +70,7 @@ impl Context {
             certificates: Certificates::open(&client, &args).await?,
             cache: Cache::start(&watching, &args.namespace).await,
             backoff: Backoff::default(),
-            hooks: Hooks::new("snapshots", &args.hook_namespaces).await?,
+            hooks: Hooks::new("snapshots", &args.hooks).await?,
             recorder: Recorder::new(client.clone(), reporter),
             metrics: Metrics::default(),
             stopping: Mutex::new(()),

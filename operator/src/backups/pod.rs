@@ -49,7 +49,7 @@ impl Pod {
             recorder: Recorder::new(client.clone(), MANAGER.into()),
             client,
             namespace: args.namespace,
-            hooks: Hooks::new("backups", &args.hook_namespaces).await?,
+            hooks: Hooks::new("backups", &args.hooks).await?,
             has_copies: args.copies,
             files: cairn_backup::Targets(args.config.with_file_name("backup-targets")),
             engines: Engines::new(vec![args.engines], TIMEOUT)

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use super::plan::Plan;
 use super::pod::TIMEOUT;
 use crate::claims::Claim;
-use crate::hooks::{Hooks, Quiesced};
+use crate::hooks::{Budget, Hooks, Quiesced};
 
 pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks, runtime: &Handle) -> Result<()> {
     let repository: Repository = target.open(runtime, TIMEOUT)?;
@@ -23,9 +23,10 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks
         true => vec![&plan.claims],
         false => lacking.into_iter().map(std::slice::from_ref).collect(),
     };
+    let budget: Budget = hooks.budget();
     let mut results: Vec<Result<()>> = groups
         .into_iter()
-        .map(|claims| back_up(plan, cluster, &repository, claims, hooks, runtime))
+        .map(|claims| back_up(plan, cluster, &repository, claims, hooks, &budget, runtime))
         .collect();
     let made: usize = results.len();
     if made > 0 {
@@ -60,6 +61,7 @@ fn back_up(
     repository: &Repository,
     claims: &[Claim],
     hooks: &Hooks,
+    budget: &Budget,
     runtime: &Handle,
 ) -> Result<()> {
     let spec = &plan.schedule.spec;
@@ -83,10 +85,13 @@ fn back_up(
     let with_hooks: AroundCut<'_> = &|cut| {
         let failed = |error: anyhow::Error| Error::Failed(format!("{error:#}"));
         let quiesced: Quiesced = runtime
-            .block_on(hooks.before(&plan.schedule.namespace().unwrap_or_default(), &names))
+            .block_on(hooks.before(&plan.schedule.namespace().unwrap_or_default(), &names, budget))
             .map_err(failed)?;
         let taken = cut();
-        runtime.block_on(hooks.after(quiesced)).map_err(failed).and(taken)
+        runtime
+            .block_on(hooks.after(quiesced, budget))
+            .map_err(failed)
+            .and(taken)
     };
     for Made { backup, .. } in cluster
         .back_up_with(repository, &order, &|_, _, _| {}, with_hooks)

@@ -2,13 +2,18 @@
 //!
 //! Before the first command, the pod gets a label and an annotation with the second one. They are a journal: whatever is killed or
 //! deleted, [`Hooks::recover`] runs the second command. They are also a lock, so that one schedule never ends another's quiescence.
+//!
+//! A run waits for commands only while its [`Budget`] lasts. After that no first command begins, and second ones go on in the background.
 
+mod budget;
 mod exec;
 mod spec;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
@@ -18,9 +23,11 @@ use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Client, Config, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use self::budget::Budget;
 use self::spec::Spec;
+use crate::args::HookArgs;
 use crate::decoding;
 
 /// As a label it names the owner, and as an annotation it holds a token and the commands.
@@ -30,6 +37,7 @@ const LOCK_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a first command is watched beyond its timeout.
 const OVERTIME_MAX: Duration = Duration::from_secs(1800);
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
+const TOO_LATE: &str = "the hooks of this run have used up their time, which is the Helm value hooks.deadline";
 
 #[derive(Clone)]
 pub(crate) struct Hooks {
@@ -38,6 +46,7 @@ pub(crate) struct Hooks {
     recorder: Recorder,
     owner: &'static str,
     namespaces: Vec<String>,
+    time_per_run: Duration,
     /// The annotations that this process is still acting on.
     active: Arc<Mutex<Vec<Weak<String>>>>,
 }
@@ -49,6 +58,13 @@ async fn ask<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
     Ok(timeout(ANSWER_TIME_MAX, request)
         .await
         .context("the API server does not answer")??)
+}
+
+/// Work that has not ended by the deadline goes on in the background.
+async fn wait_until(deadline: Instant, work: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+    timeout_at(deadline, tokio::spawn(work))
+        .await
+        .map_or(Ok(()), |ended| ended?)
 }
 
 /// The id of the container for its hooks, if that is running. With a wrong annotation it is any, so that the mistake is reported.
@@ -93,7 +109,7 @@ pub(crate) fn groups<'a, T>(pods: &[Pod], claims: Vec<&'a T>, name: impl Fn(&T) 
 }
 
 impl Hooks {
-    pub(crate) async fn new(owner: &'static str, namespaces: &[String]) -> kube::Result<Self> {
+    pub(crate) async fn new(owner: &'static str, args: &HookArgs) -> kube::Result<Self> {
         let mut config: Config = Config::infer().await.map_err(kube::Error::InferConfig)?;
         config.read_timeout = None;
         let client: Client = decoding::client(config)?;
@@ -101,9 +117,15 @@ impl Hooks {
             recorder: Recorder::new(client.clone(), "cairn-hooks".into()),
             client,
             owner,
-            namespaces: namespaces.to_vec(),
+            namespaces: args.hook_namespaces.clone(),
+            time_per_run: args.hook_deadline,
             active: Arc::default(),
         })
+    }
+
+    /// For one run of a schedule.
+    pub(crate) const fn budget(&self) -> Budget {
+        Budget::new(self.time_per_run)
     }
 
     fn api(&self, pod: &Pod) -> Api<Pod> {
@@ -124,20 +146,21 @@ impl Hooks {
     }
 
     /// Runs the first command in each pod that uses one of the PVCs.
-    pub(crate) async fn before(&self, namespace: &str, claims: &[&str]) -> Result<Quiesced> {
+    pub(crate) async fn before(&self, namespace: &str, claims: &[&str], budget: &Budget) -> Result<Quiesced> {
+        let mut pods: Vec<Pod> = self.pods(namespace).await?;
+        pods.retain(|pod| claims.iter().any(|claim| uses(pod, claim)));
+        budget.spend(|deadline| self.begin_all(&pods, deadline)).await
+    }
+
+    async fn begin_all(&self, pods: &[Pod], deadline: Instant) -> Result<Quiesced> {
         let mut quiesced: Quiesced = Quiesced(Vec::new());
-        for pod in self
-            .pods(namespace)
-            .await?
-            .iter()
-            .filter(|pod| claims.iter().any(|claim| uses(pod, claim)))
-        {
-            if let Err(error) = Box::pin(self.begin(pod, &mut quiesced)).await {
+        for pod in pods {
+            if let Err(error) = Box::pin(self.begin(pod, &mut quiesced, deadline)).await {
                 let note: String = format!("the pre-snapshot hook of pod {} has failed: {error:#}", pod.name_any());
                 self.warn(pod, &note).await;
                 if !spec::is_optional(pod) {
                     // The first failure is the one to report.
-                    let _ = self.after(quiesced).await;
+                    let _ = self.end_all(quiesced, deadline).await;
                     bail!(note);
                 }
             }
@@ -145,7 +168,7 @@ impl Hooks {
         Ok(quiesced)
     }
 
-    async fn begin(&self, pod: &Pod, quiesced: &mut Quiesced) -> Result<()> {
+    async fn begin(&self, pod: &Pod, quiesced: &mut Quiesced, deadline: Instant) -> Result<()> {
         let (spec, begun): (Spec, Instant) = (Spec::of(pod)?, Instant::now());
         let note: Arc<String> = Arc::new(json!([Timestamp::now().to_string(), spec]).to_string());
         self.active
@@ -153,6 +176,7 @@ impl Hooks {
             .unwrap_or_else(PoisonError::into_inner)
             .push(Arc::downgrade(&note));
         loop {
+            ensure!(Instant::now() < deadline, TOO_LATE);
             let current: Pod = ask(self.api(pod).get(&pod.name_any())).await?;
             if !current.labels().contains_key(PENDING) && self.mark(&current, Some(&note)).await? {
                 quiesced.0.push((current, note));
@@ -169,13 +193,20 @@ impl Hooks {
             sleep(Duration::from_secs(1)).await;
         }
         let mut command: exec::Running = exec::start(&self.api(pod), &pod.name_any(), &spec, &spec.pre).await?;
-        if let Ok(ended) = timeout(spec.timeout, &mut command).await {
+        let limit: Instant = deadline.min(Instant::now() + spec.timeout);
+        if let Ok(ended) = timeout_at(limit, &mut command).await {
             return ended?.map_or(Ok(()), |why| bail!(why));
         }
         // It may still take its lock. So the pod stays marked, and recovery runs the second command again afterwards.
         let marked: Option<(Pod, Arc<String>)> = quiesced.0.pop();
+        let (hooks, pod, second, held) = (self.clone(), pod.clone(), spec.clone(), marked.clone());
         tokio::spawn(async move { drop((timeout(OVERTIME_MAX, command).await, marked)) });
-        self.run_second(pod, &spec).await?;
+        wait_until(deadline, async move {
+            let _held = held;
+            hooks.run_second(&pod, &second).await
+        })
+        .await?;
+        ensure!(limit < deadline, TOO_LATE);
         bail!("it has not ended after {} s", spec.timeout.as_secs())
     }
 
@@ -212,8 +243,13 @@ impl Hooks {
     }
 
     /// Runs the second commands. Fails if a pod may not have been quiescent until now.
-    pub(crate) async fn after(&self, quiesced: Quiesced) -> Result<()> {
-        let ends: Vec<Result<Option<Pod>>> = join_all(quiesced.0.iter().map(|(pod, note)| self.end(pod, note))).await;
+    pub(crate) async fn after(&self, quiesced: Quiesced, budget: &Budget) -> Result<()> {
+        budget.spend(|deadline| self.end_all(quiesced, deadline)).await
+    }
+
+    async fn end_all(&self, quiesced: Quiesced, deadline: Instant) -> Result<()> {
+        let ends: Vec<Result<Option<Pod>>> =
+            join_all(quiesced.0.iter().map(|(pod, note)| self.end(pod, note, deadline))).await;
         for ((pod, _), end) in quiesced
             .0
             .iter()
@@ -235,29 +271,33 @@ impl Hooks {
             .filter(|now| now.annotations().get(PENDING) == Some(note)))
     }
 
-    /// Returns the pod if it still had this annotation. That stays unless the command has run.
-    async fn end(&self, pod: &Pod, note: &String) -> Result<Option<Pod>> {
+    /// Returns the pod if it still had this annotation.
+    async fn end(&self, pod: &Pod, note: &Arc<String>, deadline: Instant) -> Result<Option<Pod>> {
         let Some(current) = self.if_marked(pod, note).await? else {
             return Ok(None);
         };
+        let (hooks, pod, note): (Self, Pod, Arc<String>) = (self.clone(), current.clone(), Arc::clone(note));
+        wait_until(deadline, Box::pin(async move { hooks.resume(&pod, &note).await })).await?;
+        Ok(Some(current))
+    }
+
+    /// Runs the second command of a pod that was just read. The annotation stays unless the command has run.
+    async fn resume(&self, pod: &Pod, note: &String) -> Result<()> {
         if let Some((_, spec)) = read_note(note)
-            && running(&current).is_some()
+            && running(pod).is_some()
         {
             // Whoever has corrected a command that cannot be started means the new one.
-            let spec: Spec = Spec::of(&current)
-                .ok()
-                .filter(|now| !now.post.is_empty())
-                .unwrap_or(spec);
+            let spec: Spec = Spec::of(pod).ok().filter(|now| !now.post.is_empty()).unwrap_or(spec);
             if let Err(error) = self.run_second(pod, &spec).await {
                 self.warn(pod, &format!("the post-snapshot hook will be retried: {error:#}"))
                     .await;
-                return Ok(Some(current));
+                return Ok(());
             }
         }
         while let Some(now) = self.if_marked(pod, note).await?
             && !self.mark(&now, None).await?
         {}
-        Ok(Some(current))
+        Ok(())
     }
 
     async fn warn(&self, pod: &Pod, note: &str) {
@@ -312,29 +352,11 @@ impl Hooks {
     /// The annotation changes first, so that a process which is still at work sees that the pod was resumed.
     async fn take_over(&self, pod: &Pod, note: &str) -> Result<()> {
         let taken: String = format!("{} ", note.trim_end());
-        if self.mark(pod, Some(&taken)).await? {
-            self.end(pod, &taken).await?;
+        if self.mark(pod, Some(&taken)).await?
+            && let Some(current) = self.if_marked(pod, &taken).await?
+        {
+            self.resume(&current, &taken).await?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn claims_that_pods_connect_are_one_group() {
-        let pod = |claims: [&str; 2]| -> Pod {
-            let volumes: [Value; 2] =
-                claims.map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
-            serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap()
-        };
-        let found = groups(
-            &[["a", "b"], ["b", "d"], ["x", "y"]].map(pod),
-            vec![&"a", &"b", &"c", &"d"],
-            |claim| claim,
-        );
-        assert_eq!(found, [vec![&"c"], vec![&"d", &"a", &"b"]]);
     }
 }

@@ -13,7 +13,7 @@ use super::claims::{self, Claim};
 use super::snapshot::ScheduledSnapshot;
 use crate::context::Context;
 use crate::crds::SnapshotSchedule;
-use crate::hooks::{self, Quiesced};
+use crate::hooks::{self, Budget, Quiesced};
 
 /// How long pods stay quiescent for the snapshot controller.
 const CUT_TIME_MAX: Duration = Duration::from_secs(30);
@@ -26,6 +26,7 @@ struct Round<'a> {
     schedule: &'a SnapshotSchedule,
     namespace: String,
     due: Timestamp,
+    budget: Budget,
 }
 
 /// The last attempt for each group of PVCs with hooks. Snapshots that no attempt here vouches for are taken again.
@@ -53,6 +54,7 @@ impl Attempts {
             schedule,
             namespace: schedule.namespace().unwrap_or_default(),
             due,
+            budget: context.hooks.budget(),
         };
         let pods: Vec<Pod> = context.hooks.pods(&round.namespace).await?;
         let (hooked, plain): (Vec<&Claim>, Vec<&Claim>) = claims
@@ -117,9 +119,12 @@ impl Round<'_> {
         }
         self.discard(group).await?;
         let names: Vec<&str> = group.iter().map(|claim| claim.name.as_str()).collect();
-        let quiesced: Quiesced = self.context.hooks.before(&self.namespace, &names).await?;
+        let quiesced: Quiesced = self.context.hooks.before(&self.namespace, &names, &self.budget).await?;
 
-        let result: Result<()> = self.cut(group).await.and(self.context.hooks.after(quiesced).await);
+        let result: Result<()> = self
+            .cut(group)
+            .await
+            .and(self.context.hooks.after(quiesced, &self.budget).await);
         if result.is_err() {
             // They may be taken after the second command.
             return result.and(self.discard(group).await);

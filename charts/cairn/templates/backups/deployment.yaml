@@ -38,6 +38,9 @@ spec:
           env:
             {{- with (.Values.hooks).namespaces }}
             - {name: CAIRN_HOOK_NAMESPACES, value: {{ join "," (uniq .) | quote }}}
+            {{- with $.Values.hooks.deadline }}
+            - {name: CAIRN_HOOK_DEADLINE, value: {{ quote . }}}
+            {{- end }}
             {{- end }}
             {{- if (.Values.copies).enabled }}
             - {name: CAIRN_COPIES, value: "true"}

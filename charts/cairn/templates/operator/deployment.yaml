@@ -54,6 +54,9 @@ spec:
             {{- end }}
             {{- with (.Values.hooks).namespaces }}
             - {name: CAIRN_HOOK_NAMESPACES, value: {{ join "," (uniq .) | quote }}}
+            {{- with $.Values.hooks.deadline }}
+            - {name: CAIRN_HOOK_DEADLINE, value: {{ quote . }}}
+            {{- end }}
             {{- end }}
             {{- if (.Values.quotas).enforceClasses }}
             - {name: CAIRN_QUOTA_CLASSES, value: "true"}

@@ -1,0 +1,159 @@
+//! Hooks against an API server on loopback, whose commands never end.
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use hyper::StatusCode;
+use k8s_openapi::ByteString;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use tokio::net::TcpListener;
+
+use super::*;
+
+/// Less than the timeout of one command.
+const PATIENCE: Duration = Duration::from_secs(200);
+
+struct World {
+    pods: Vec<Value>,
+    /// The URLs of the commands that were started.
+    started: Vec<String>,
+}
+
+type Shared = Arc<Mutex<World>>;
+
+/// Accepts a WebSocket, and stays silent.
+fn hang(request: Request) -> Response {
+    let key: Vec<u8> = [
+        request.headers()["sec-websocket-key"].as_bytes(),
+        b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11",
+    ]
+    .concat();
+    let accept: Value = json!(ByteString(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key).as_ref().to_vec()));
+    tokio::spawn(async move {
+        let _open = hyper::upgrade::on(request).await;
+        std::future::pending::<()>().await;
+    });
+    let headers: [(&str, &str); 4] = [
+        ("connection", "Upgrade"),
+        ("upgrade", "websocket"),
+        ("sec-websocket-protocol", "v4.channel.k8s.io"),
+        ("sec-websocket-accept", accept.as_str().unwrap()),
+    ];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
+}
+
+async fn answer(State(world): State<Shared>, request: Request) -> Response {
+    let last: String = request.uri().path().rsplit('/').next().unwrap().to_owned();
+    if last == "exec" {
+        world.lock().unwrap().started.push(request.uri().to_string());
+        return hang(request);
+    }
+    let sent: Value =
+        serde_json::from_slice(&to_bytes(request.into_body(), usize::MAX).await.unwrap()).unwrap_or_default();
+    let pods: &mut Vec<Value> = &mut world.lock().unwrap().pods;
+    let Ok(index) = last.parse::<usize>() else {
+        return json!({"metadata": {}, "items": pods}).to_string().into_response();
+    };
+    for map in ["labels", "annotations"].into_iter().filter(|_| sent.is_object()) {
+        pods[index]["metadata"][map][PENDING] = sent["metadata"][map][PENDING].clone();
+    }
+    pods[index].to_string().into_response()
+}
+
+/// Twelve pods that use the PVC `data`, and two seconds for their hooks.
+async fn hooks(pre: &str, on_error: &str) -> (Hooks, Shared) {
+    let pod = |index: u8| {
+        json!({
+            "metadata": {"name": index.to_string(), "namespace": "shop", "annotations": {
+                "cairn.storage/pre-snapshot": pre, "cairn.storage/post-snapshot": "resume",
+                "cairn.storage/hook-timeout": "5m", "cairn.storage/hook-on-error": on_error,
+            }},
+            "spec": {"containers": [{"name": "db"}], "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]},
+            "status": {"containerStatuses": [{"name": "db", "containerID": "c", "state": {"running": {}}}]},
+        })
+    };
+    let world: Shared = Arc::new(Mutex::new(World {
+        pods: (0..12).map(pod).collect(),
+        started: Vec::new(),
+    }));
+    let listener: TcpListener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url: String = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer).with_state(Arc::clone(&world))).into_future());
+    let client: Client = decoding::client(Config::new(url.parse().unwrap())).unwrap();
+    let hooks: Hooks = Hooks {
+        recorder: Recorder::new(client.clone(), "test".into()),
+        client,
+        owner: "test",
+        namespaces: vec!["shop".to_owned()],
+        time_per_run: Duration::from_secs(2),
+        active: Arc::default(),
+    };
+    (hooks, world)
+}
+
+fn started(world: &Shared, command: &str) -> usize {
+    world
+        .lock()
+        .unwrap()
+        .started
+        .iter()
+        .filter(|url| url.contains(command))
+        .count()
+}
+
+async fn until_resumed(world: &Shared, count: usize) {
+    let begun: Instant = Instant::now();
+    while started(world, "resume") < count {
+        assert!(begun.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn all_first_commands_of_a_run_share_one_deadline() {
+    for (on_error, failure) in [("continue", None), ("fail", Some(true))] {
+        let (hooks, world) = hooks("pause", on_error).await;
+        let budget: Budget = hooks.budget();
+        for _ in 0..2 {
+            let result: Result<Quiesced> = timeout(PATIENCE, hooks.before("shop", &["data"], &budget))
+                .await
+                .unwrap();
+            assert_eq!(result.err().map(|error| error.to_string().contains(TOO_LATE)), failure);
+        }
+        assert_eq!(started(&world, "pause"), 1);
+        assert!(budget.spend(async |deadline| deadline <= Instant::now()).await);
+        until_resumed(&world, 1).await;
+    }
+}
+
+#[tokio::test]
+async fn second_commands_run_after_the_deadline_and_are_not_waited_for() {
+    let (hooks, world) = hooks("[]", "fail").await;
+    let quiesced: Quiesced = hooks.before("shop", &["data"], &Budget::new(PATIENCE)).await.unwrap();
+    timeout(PATIENCE, hooks.after(quiesced, &Budget::new(Duration::ZERO)))
+        .await
+        .unwrap()
+        .unwrap();
+    until_resumed(&world, 12).await;
+    timeout(PATIENCE, Box::pin(hooks.recover_in("shop")))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(started(&world, "resume"), 12, "recovery leaves them alone");
+}
+
+#[test]
+fn claims_that_pods_connect_are_one_group() {
+    let pod = |claims: [&str; 2]| -> Pod {
+        let volumes: [Value; 2] =
+            claims.map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+        serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap()
+    };
+    let found = groups(
+        &[["a", "b"], ["b", "d"], ["x", "y"]].map(pod),
+        vec![&"a", &"b", &"c", &"d"],
+        |claim| claim,
+    );
+    assert_eq!(found, [vec![&"c"], vec![&"d", &"a", &"b"]]);
+}
