@@ -126,10 +126,12 @@ backups:
   volume: {}
   # A ConfigMap in the release's namespace with additional CA certificates, for S3 servers with a private CA.
   authorities: ""
+  # How many jobs run at once, each for another namespace. With 1, a slow backup delays all others.
+  jobs: 2
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-    # 256 MiB each for the worker's job, for restores, and for a `cairn backup` that you run in the pod.
-    limits: {memory: 768Mi}
+    # 256 MiB for each job, for restores, and for a `cairn backup` that you run in the pod.
+    limits: {memory: 1Gi}
   # As the top-level `pod`, for this component.
   pod: {}
 

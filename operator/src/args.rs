@@ -76,6 +76,9 @@ pub(crate) struct BackupArgs {
     /// Carry out VolumeCopy objects.
     #[arg(long, env = "CAIRN_COPIES")]
     pub(crate) copies: bool,
+    /// How many jobs run at once, each for another namespace. Each needs 256 MiB of memory.
+    #[arg(long, env = "CAIRN_BACKUP_JOBS", value_name = "COUNT", default_value = "1")]
+    pub(crate) jobs: std::num::NonZeroUsize,
 }
 
 /// Where snapshot hooks run, and for how long.

@@ -12,6 +12,8 @@ use super::pod::{MANAGER, Pod, time};
 use crate::crds::{Backup, BackupSpec};
 
 const LABEL: &str = "cairn.storage/schedule";
+/// A tenant can give the label to any number of objects. The rest go after the next listing.
+const DELETIONS_MAX: usize = 500;
 
 pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
     let schedule: String = plan.schedule.name_any();
@@ -57,7 +59,7 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
                 .await?;
         }
     }
-    for gone in shown.keys() {
+    for gone in shown.keys().take(DELETIONS_MAX) {
         api.delete(gone, &DeleteParams::default()).await?;
     }
     Ok(())

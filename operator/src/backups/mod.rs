@@ -1,6 +1,6 @@
 //! The backup pod. It has its own service account and memory limit, so that nothing in a bucket can delay a failover.
 //!
-//! One loop reconciles all [`targets`] and [`schedules`] and reports their status, while the [`worker`] runs one job at a time. Pending
+//! One loop reconciles all [`targets`] and [`schedules`] and reports their status, while the [`worker`] runs their jobs. Pending
 //! work is derived from the names of the existing backups ([`plan`]), so a new pod resumes where the last one stopped, and two pods do no
 //! harm.
 
@@ -9,6 +9,7 @@ mod metrics;
 mod mirrors;
 mod plan;
 mod pod;
+mod rota;
 mod round;
 mod schedules;
 mod secrets;
@@ -20,18 +21,22 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kube::api::{Api, ListParams};
-use kube::{Client, Config};
+use kube::{Client, Config, ResourceExt as _};
 
 use crate::args::BackupArgs;
 use crate::crds::{BackupSchedule, BackupTarget};
 use crate::{decoding, run};
 use metrics::Metrics;
 use pod::Pod;
+use rota::Rota;
+use sleep::Sleepers;
 use targets::Targets;
 use worker::Worker;
 
 /// The pause between two looks, unless a job ends.
 const PAUSE: Duration = Duration::from_secs(10);
+/// How long one look may dwell on the schedules of one namespace.
+const SHARE: Duration = Duration::from_secs(5);
 /// How long the API server may be silent.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -57,11 +62,13 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
 
 async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
-    let (pod, mut targets, mut worker) = (Pod::new(client, args).await?, Targets::default(), Worker::default());
+    let mut worker: Worker = Worker::new(args.jobs.get());
+    let (mut targets, mut rota, mut sleepers): (Targets, Rota, Sleepers) = Default::default();
+    let pod: Pod = Pod::new(client, args).await?;
     let _restorer = pod.attend_restores();
     let jobs = async {
         loop {
-            if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
+            if let Err(error) = look(&pod, &mut targets, &mut rota, &mut sleepers, &mut worker, metrics).await {
                 tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
             }
             if let Some(target) = worker.work_for(PAUSE).await {
@@ -72,14 +79,25 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     tokio::join!(jobs, pod.hooks.recover(), copies::run(&pod, metrics)).0
 }
 
-async fn look(pod: &Pod, targets: &mut Targets, worker: &mut Worker, metrics: &Metrics) -> Result<()> {
+async fn look(
+    pod: &Pod,
+    targets: &mut Targets,
+    rota: &mut Rota,
+    sleepers: &mut Sleepers,
+    worker: &mut Worker,
+    metrics: &Metrics,
+) -> Result<()> {
     let wished: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
     let schedules: Vec<BackupSchedule> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
     metrics.set(&wished, &schedules);
     targets.look(pod, &wished, worker).await?;
-    let mut result: Result<()> = sleep::look(pod, targets, worker).await;
-    for schedule in &schedules {
-        result = result.and(schedules::look(pod, schedule, targets, worker).await);
-    }
+    let result: Result<()> = sleep::look(pod, targets, sleepers, worker).await;
+    rota.pass(&schedules, SHARE, async |schedule, looked| {
+        if let Err(error) = schedules::look(pod, schedule, looked, targets, worker).await {
+            let (namespace, name): (Option<String>, String) = (schedule.namespace(), schedule.name_any());
+            tracing::warn!(namespace, name, %error, "cannot reconcile a BackupSchedule; retrying");
+        }
+    })
+    .await;
     result
 }

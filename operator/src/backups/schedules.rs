@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use kube::api::Api;
+use tokio::time::Instant;
 
 use super::plan::Plan;
 use super::pod::{MANAGER, Pod, time};
@@ -21,7 +22,14 @@ use crate::crds::{BackupSchedule, BackupScheduleStatus};
 use crate::hooks::Hooks;
 use crate::schedule::Calendar;
 
-pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets, worker: &mut Worker) -> Result<()> {
+/// `looked` is when this was last done for the schedule.
+pub(super) async fn look(
+    pod: &Pod,
+    schedule: &BackupSchedule,
+    looked: Option<Instant>,
+    targets: &Targets,
+    worker: &mut Worker,
+) -> Result<()> {
     let (spec, mut status) = (&schedule.spec, schedule.status.clone().unwrap_or_default());
     let findings: Vec<Finding> = match (
         Calendar::new(&spec.schedule, spec.time_zone.as_deref()),
@@ -37,7 +45,7 @@ pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets
                 spec.target
             ),
         )],
-        (Ok(calendar), Some(open)) => follow(pod, schedule, calendar, open, worker, &mut status)
+        (Ok(calendar), Some(open)) => follow(pod, schedule, looked, calendar, open, worker, &mut status)
             .await
             .unwrap_or_else(|error| vec![Finding::new("Ready", State::Bad, "Failed", format!("{error:#}"))]),
     };
@@ -49,6 +57,7 @@ pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets
 async fn follow(
     pod: &Pod,
     schedule: &BackupSchedule,
+    looked: Option<Instant>,
     calendar: Calendar,
     open: &Open,
     worker: &mut Worker,
@@ -80,7 +89,7 @@ async fn follow(
     };
     (status.last_success, status.last_verified) = (oldest(false), oldest(true));
     status.next = plan.calendar.next(now).filter(|_| !schedule.spec.suspend).map(Time);
-    if open.is_fresh
+    if looked <= Some(open.listed)
         && let Err(error) = mirrors::show(pod, &plan, &open.backups).await
     {
         tracing::warn!(%error, "backups are not shown");
@@ -97,6 +106,7 @@ async fn follow(
         );
         let hooks: Hooks = pod.hooks.clone();
         worker.offer(Job {
+            namespace: schedule.namespace().unwrap_or_default(),
             owner,
             occasion,
             target: schedule.spec.target.clone(),

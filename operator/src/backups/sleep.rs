@@ -1,5 +1,7 @@
 //! Puts the volumes to sleep that the engines find due. A failure is an event on the claim.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result};
 use cairn_api::control::SleepOrder;
 use cairn_api::labels::CLAIM;
@@ -13,16 +15,35 @@ use super::targets::Targets;
 use super::worker::{Job, Worker};
 use crate::conditions::{Finding, State};
 
-pub(super) async fn look(pod: &Pod, targets: &Targets, worker: &mut Worker) -> Result<()> {
+/// The namespace of each volume that is due, by the volume's id, so that it is asked for only once.
+pub(super) type Sleepers = BTreeMap<u64, String>;
+
+/// Empty for a volume without a PVC.
+async fn namespace_of(cluster: Cluster, volume: String) -> Result<String> {
+    let claim: Option<String> = blocking(move |_| cluster.volume(&volume)).await?.labels.remove(CLAIM);
+    Ok(claim
+        .and_then(|claim| Some(claim.split_once('/')?.0.to_owned()))
+        .unwrap_or_default())
+}
+
+pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, worker: &mut Worker) -> Result<()> {
     let cluster: Cluster = pod.cluster().await?;
     let asking: Cluster = cluster.clone();
-    for order in blocking(move |_| asking.plan_sleep(None)).await?.due {
+    let due: Vec<SleepOrder> = blocking(move |_| asking.plan_sleep(None)).await?.due;
+    let mut known: Sleepers = std::mem::take(sleepers);
+    for order in due {
+        let namespace: String = match known.remove(&order.volume_id) {
+            Some(namespace) => namespace,
+            None => namespace_of(cluster.clone(), order.volume.clone()).await?,
+        };
+        sleepers.insert(order.volume_id, namespace.clone());
         let (pod, cluster, target): (Pod, Cluster, Option<Target>) = (
             pod.clone(),
             cluster.clone(),
             targets.get(&order.target).map(|open| open.target.clone()),
         );
         worker.offer(Job {
+            namespace,
             owner: format!("sleep of {}", order.volume),
             occasion: order.backup.clone(),
             target: order.target.clone(),

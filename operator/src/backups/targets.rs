@@ -28,9 +28,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(super) struct Open {
     pub(super) target: Target,
     pub(super) backups: Vec<Listed>,
-    /// Whether they were listed in this look.
-    pub(super) is_fresh: bool,
-    listed: Instant,
+    pub(super) listed: Instant,
     /// The recovery key that was in its Secret then, and whether that opens it.
     recovery: Option<String>,
     is_recoverable: bool,
@@ -93,10 +91,7 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
             && before.recovery == recovery
             && before.listed.elapsed() < LISTING_AGE_MAX
     }) {
-        return Ok(Open {
-            is_fresh: false,
-            ..before
-        });
+        return Ok(before);
     }
     blocking(|runtime| {
         let repository: Repository = target.open(runtime, LOOK_TIMEOUT)?;
@@ -105,7 +100,6 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
             is_recoverable: key.map_or(Ok(false), |key| repository.is_opened_by(&key))?,
             recovery,
             target,
-            is_fresh: true,
             listed: Instant::now(),
         })
     })
@@ -235,6 +229,7 @@ fn maintain(
         }
     };
     worker.offer(Job {
+        namespace: String::new(),
         owner,
         occasion,
         target: wished.name_any(),
@@ -256,12 +251,11 @@ mod tests {
             let open = Open {
                 target: serde_json::from_value(target.clone()).unwrap(),
                 backups: Vec::new(),
-                is_fresh: true,
                 listed: Instant::now(),
                 recovery: None,
                 is_recoverable,
             };
-            judge(&wished, &open, &Worker::default()).reason
+            judge(&wished, &open, &Worker::new(1)).reason
         };
         assert_eq!([true, false].map(reason), ["Open", "RecoveryKeyLost"]);
         let status = |unaccounted_bytes: i64| BackupTargetStatus {

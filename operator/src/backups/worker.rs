@@ -1,9 +1,13 @@
-//! Runs backup jobs one at a time, which bounds memory. Of the offered jobs it picks the one whose owner was served least recently.
+//! Runs a few backup jobs at a time, which bounds memory, and shares them between namespaces.
+//!
+//! A job cannot be interrupted, and a tenant decides how slow it is. So a namespace runs only one at a time. A free place goes to the
+//! namespace that was served least recently, and within it to the owner that was.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use futures::future::select_all;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,6 +21,8 @@ const MEMORY: Duration = Duration::from_secs(40 * 86_400);
 type Work = Box<dyn FnOnce(&Handle) -> Result<()> + Send>;
 
 pub(super) struct Job {
+    /// Whose turn it takes. Empty for the work of the cluster itself.
+    pub(super) namespace: String,
     /// The uid of the object that asks for it.
     pub(super) owner: String,
     /// Another text as soon as the owner asks for something else, which is then tried at once.
@@ -32,15 +38,35 @@ struct Last {
     result: Result<(), String>,
 }
 
-#[derive(Default)]
+struct Running {
+    namespace: String,
+    owner: String,
+    occasion: String,
+    target: String,
+    task: JoinHandle<Result<()>>,
+}
+
 pub(super) struct Worker {
+    places: usize,
     offered: Vec<Job>,
-    /// Owner, occasion and target.
-    running: Option<([String; 3], JoinHandle<Result<()>>)>,
+    running: Vec<Running>,
+    /// By owner.
     last: BTreeMap<String, Last>,
+    /// When each namespace's last job ended.
+    served: BTreeMap<String, Instant>,
 }
 
 impl Worker {
+    pub(super) const fn new(places: usize) -> Self {
+        Self {
+            places,
+            offered: Vec::new(),
+            running: Vec::new(),
+            last: BTreeMap::new(),
+            served: BTreeMap::new(),
+        }
+    }
+
     pub(super) fn offer(&mut self, job: Job) {
         if self
             .last
@@ -62,33 +88,51 @@ impl Worker {
             .is_some_and(|last| last.occasion == occasion && last.result.is_ok())
     }
 
-    /// Begins a job if none runs, and waits. Returns the target of one that ends meanwhile.
+    /// Fills the free places, and forgets the other offers.
+    fn begin(&mut self) {
+        self.offered.sort_by_key(|job| {
+            (
+                self.served.get(&job.namespace).copied(),
+                self.last.get(&job.owner).map(|last| last.ended),
+            )
+        });
+        for job in self.offered.drain(..) {
+            let is_busy: bool = self
+                .running
+                .iter()
+                .any(|own| own.namespace == job.namespace || own.owner == job.owner);
+            if !is_busy && self.running.len() < self.places {
+                self.running.push(Running {
+                    namespace: job.namespace,
+                    owner: job.owner,
+                    occasion: job.occasion,
+                    target: job.target,
+                    task: tokio::task::spawn_blocking(|| (job.work)(&Handle::current())),
+                });
+            }
+        }
+    }
+
+    /// Begins jobs where there is room, and waits. Returns the target of one that ends meanwhile.
     pub(super) async fn work_for(&mut self, time: Duration) -> Option<String> {
-        let next: Option<Job> = self
-            .offered
-            .drain(..)
-            .min_by_key(|job| self.last.get(&job.owner).map(|last| last.ended));
-        if let Some(Job {
+        self.begin();
+        if self.running.is_empty() {
+            sleep(time).await;
+            return None;
+        }
+        let (ended, index, _) = timeout(time, select_all(self.running.iter_mut().map(|own| &mut own.task)))
+            .await
+            .ok()?;
+        let result: Result<()> = ended.unwrap_or_else(|panic| Err(panic.into()));
+        let Running {
+            namespace,
             owner,
             occasion,
             target,
-            work,
-        }) = next.filter(|_| self.running.is_none())
-        {
-            self.running = Some((
-                [owner, occasion, target],
-                tokio::task::spawn_blocking(|| work(&Handle::current())),
-            ));
-        }
-        let Some((_, task)) = &mut self.running else {
-            sleep(time).await;
-            return None;
-        };
-        let result: Result<()> = timeout(time, task)
-            .await
-            .ok()?
-            .unwrap_or_else(|panic| Err(panic.into()));
-        let ([owner, occasion, target], _) = self.running.take()?;
+            ..
+        } = self.running.remove(index);
+        self.served.retain(|_, ended| ended.elapsed() < MEMORY);
+        self.served.insert(namespace, Instant::now());
         let before: Option<&Last> = self.last.get(&owner).filter(|last| last.occasion == occasion);
         let pause: Duration = before.map_or(RETRY_MIN, |last| (last.pause * 2).min(RETRY_MAX));
         self.last.retain(|_, last| last.ended.elapsed() < MEMORY);
@@ -102,5 +146,49 @@ impl Worker {
             },
         );
         Some(target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(120);
+
+    /// The job has its namespace as its target, and lasts until the result is dropped.
+    fn offer(worker: &mut Worker, namespace: &str, schedule: u8, occasion: u8) -> Sender<()> {
+        let (hold, held) = channel::<()>();
+        worker.offer(Job {
+            namespace: namespace.to_owned(),
+            owner: format!("{namespace}/{schedule}"),
+            occasion: occasion.to_string(),
+            target: namespace.to_owned(),
+            work: Box::new(move |_| Ok(held.recv()?)),
+        });
+        hold
+    }
+
+    #[tokio::test]
+    async fn many_schedules_give_a_namespace_no_more_turns() {
+        let mut worker: Worker = Worker::new(1);
+        for (occasion, wanted) in (0..).zip(["ci", "shop", "ci", "shop"]) {
+            (0..20).for_each(|schedule| drop(offer(&mut worker, "ci", schedule, occasion)));
+            offer(&mut worker, "shop", 0, occasion);
+            assert_eq!(worker.work_for(PATIENCE).await.unwrap(), wanted);
+            assert!(worker.running.is_empty());
+        }
+        assert!(worker.last.contains_key("ci/1"), "its schedules take turns, too");
+    }
+
+    #[tokio::test]
+    async fn endless_jobs_of_one_namespace_leave_a_place_for_the_others() {
+        let (mut worker, mut endless): (Worker, Vec<Sender<()>>) = (Worker::new(2), Vec::new());
+        for occasion in 0..3 {
+            endless.extend((0..3).map(|schedule| offer(&mut worker, "ci", schedule, occasion)));
+            offer(&mut worker, "shop", 0, occasion);
+            assert_eq!(worker.work_for(PATIENCE).await.unwrap(), "shop");
+        }
     }
 }

@@ -42,6 +42,9 @@ spec:
             - {name: CAIRN_HOOK_DEADLINE, value: {{ quote . }}}
             {{- end }}
             {{- end }}
+            {{- with .Values.backups.jobs }}
+            - {name: CAIRN_BACKUP_JOBS, value: {{ int64 . | quote }}}
+            {{- end }}
             {{- if (.Values.copies).enabled }}
             - {name: CAIRN_COPIES, value: "true"}
             {{- end }}
