@@ -1,6 +1,9 @@
 //! The admission webhook by which a new pod prefers the nodes that have replicas of its volumes.
 //!
 //! Every replica of the operator serves it. It allows every pod, and Kubernetes ignores its failures.
+//!
+//! Any pod can reach the port, and the API server has no client certificate by default. So the webhook answers only at a secret path,
+//! which the operator writes into the cluster-scoped configuration. The API server asks only for those who may create the pod.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,15 +13,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use axum::body::{Body, to_bytes};
 use futures::future::join_all;
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use k8s_openapi::api::core::v1::{PersistentVolumeSpec, Pod, PodSpec};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -51,7 +55,16 @@ pub(crate) async fn run(context: &Context) {
     std::future::pending::<()>().await;
 }
 
-async fn acceptor(context: &Context) -> Result<TlsAcceptor> {
+/// Derived from the server's key, so that all replicas have the same.
+fn secret_path(key: &[u8]) -> String {
+    let tag: hmac::Tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), NAME.as_bytes());
+    tag.as_ref()[..16]
+        .iter()
+        .fold("/".to_owned(), |path, byte| format!("{path}{byte:02x}"))
+}
+
+/// Tells the API server the CA and the secret path. Returns that path, too.
+async fn acceptor(context: &Context) -> Result<(TlsAcceptor, String)> {
     let (secret, _) =
         changed_blocks::certificate(context, NAME, NAME, &format!("{NAME}.{}.svc", context.args.namespace)).await?;
     let file = |name: &str| {
@@ -61,8 +74,9 @@ async fn acceptor(context: &Context) -> Result<TlsAcceptor> {
             .and_then(|data| data.get(name))
             .with_context(|| format!("secret '{NAME}' has no '{name}': delete it"))
     };
-    let patch: Value =
-        json!({"webhooks": [{"name": "affinity.cairn.storage", "clientConfig": {"caBundle": file("ca.crt")?}}]});
+    let path: String = secret_path(&file("tls.key")?.0);
+    let client: Value = json!({"caBundle": file("ca.crt")?, "service": {"path": path}});
+    let patch: Value = json!({"webhooks": [{"name": "affinity.cairn.storage", "clientConfig": client}]});
     Api::<MutatingWebhookConfiguration>::all(context.client.clone())
         .patch(NAME, &PatchParams::default(), &Patch::Strategic(patch))
         .await?;
@@ -73,7 +87,7 @@ async fn acceptor(context: &Context) -> Result<TlsAcceptor> {
             vec![CertificateDer::from_pem_slice(&file("tls.crt")?.0)?],
             PrivateKeyDer::from_pem_slice(&file("tls.key")?.0)?,
         )?;
-    Ok(Arc::new(config).into())
+    Ok((Arc::new(config).into(), path))
 }
 
 async fn serve(context: &Context) -> Result<()> {
@@ -86,11 +100,12 @@ async fn serve(context: &Context) -> Result<()> {
         Semaphore::new(CONNECTIONS_MAX).into(),
     );
     loop {
-        let (acceptor, until): (TlsAcceptor, Instant) = (acceptor(context).await?, Instant::now() + CERTIFICATE_PAUSE);
+        let (acceptor, path): (TlsAcceptor, String) = acceptor(context).await?;
+        let until: Instant = Instant::now() + CERTIFICATE_PAUSE;
         while let Ok(accepted) = timeout_at(until, listener.accept()).await {
             let (place, work) = (
                 Arc::clone(&places).acquire_owned().await?,
-                converse(acceptor.clone(), accepted?.0, context.client.clone()),
+                converse(acceptor.clone(), accepted?.0, context.client.clone(), path.clone()),
             );
             tokio::spawn(async move {
                 let result = timeout(CONNECTION_TIME_MAX, work).await;
@@ -101,8 +116,9 @@ async fn serve(context: &Context) -> Result<()> {
     }
 }
 
-async fn converse(acceptor: TlsAcceptor, stream: TcpStream, client: Client) -> Result<()> {
-    let service = hyper::service::service_fn(move |request| review(client.clone(), request));
+async fn converse(acceptor: TlsAcceptor, stream: TcpStream, client: Client, path: String) -> Result<()> {
+    let service =
+        hyper::service::service_fn(move |request| review(client.clone(), path.clone(), request.map(Body::new)));
     Ok(http1::Builder::new()
         .keep_alive(false)
         .serve_connection(TokioIo::new(acceptor.accept(stream).await?), service)
@@ -135,8 +151,12 @@ fn preferring(mut affinity: Value, nodes: impl Iterator<Item = String>) -> Optio
     (!counts.is_empty()).then_some(affinity)
 }
 
-async fn review(client: Client, request: Request<Incoming>) -> Result<Response<Body>> {
-    let review: Value = serde_json::from_slice(&to_bytes(Body::new(request.into_body()), BODY_BYTES_MAX).await?)?;
+async fn review(client: Client, path: String, request: Request<Body>) -> Result<Response<Body>> {
+    // The time that a comparison of digests takes says nothing about the path.
+    if digest(&SHA256, request.uri().path().as_bytes()).as_ref() != digest(&SHA256, path.as_bytes()).as_ref() {
+        return Ok(Response::builder().status(StatusCode::FORBIDDEN).body(Body::empty())?);
+    }
+    let review: Value = serde_json::from_slice(&to_bytes(request.into_body(), BODY_BYTES_MAX).await?)?;
     let asked: &Value = &review["request"];
     let spec: PodSpec = serde_json::from_value::<Pod>(asked["object"].clone())?
         .spec
@@ -170,4 +190,41 @@ async fn review(client: Client, request: Request<Incoming>) -> Result<Response<B
     Ok(Response::builder()
         .header("content-type", "application/json")
         .body(body.to_string().into())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crds::ReplicaStatus;
+    use crate::fakes;
+
+    #[tokio::test]
+    async fn only_a_caller_with_the_secret_path_learns_the_nodes_of_a_claim() {
+        let mut mirror: Value = fakes::resource("Volume", "", "orders", &json!({}));
+        let replica: ReplicaStatus = ReplicaStatus {
+            node: "n1".to_owned(),
+            state: "voting".to_owned(),
+            ..Default::default()
+        };
+        mirror["status"] = json!({"replicas": [replica]});
+        let client: Client = fakes::client([&fakes::bound_claim("shop", "data", "orders")[..], &[mirror]].concat());
+        let pod: Value = json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}});
+        let asked: String = json!({"request": {"namespace": "shop", "object": pod}}).to_string();
+        for (path, is_told) in [
+            (secret_path(b"key"), true),
+            (secret_path(b"other"), false),
+            ("/".to_owned(), false),
+        ] {
+            let request: Request<Body> = Request::post(format!("{path}?timeout=3s"))
+                .body(asked.clone().into())
+                .unwrap();
+            let reply: Response<Body> = review(client.clone(), secret_path(b"key"), request).await.unwrap();
+            let body: Vec<u8> = to_bytes(reply.into_body(), usize::MAX).await.unwrap().into();
+            assert_eq!(
+                String::from_utf8(body).unwrap().contains("JSONPatch"),
+                is_told,
+                "{path}"
+            );
+        }
+    }
 }

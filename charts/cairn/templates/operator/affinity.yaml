@@ -23,7 +23,7 @@ webhooks:
     sideEffects: None
     failurePolicy: Ignore
     timeoutSeconds: 3
-    # The operator adds the caBundle.
+    # The operator adds the caBundle, and the service's secret path.
     clientConfig:
       service: {name: cairn-affinity, namespace: {{ .Release.Namespace }}, port: 7413}
     rules:
