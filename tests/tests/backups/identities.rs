@@ -60,6 +60,7 @@ fn answer(request: &str) -> (u16, String) {
         "/agent" if has_proof => aws("of-agent"),
         // VersityGW refuses any token.
         "/gateway" if has_proof => aws(""),
+        "/once" if has_proof => aws("").replace("2000-01-01T00:00:00Z", soon().unwrap_or_default().trim()),
         "/latest/api/token" => "session".to_owned(),
         "/latest/meta-data/iam/security-credentials/" => "role".to_owned(),
         "/latest/meta-data/iam/security-credentials/role" => aws("of-ec2"),
@@ -71,6 +72,14 @@ fn answer(request: &str) -> (u16, String) {
     (200, body)
 }
 
+/// The expiry of a token that is valid, and due for renewal.
+fn soon() -> Result<String> {
+    Ok(Tool::new("date")
+        .args(["-u", "-d", "+295 seconds", "+%FT%TZ"])
+        .ok()?
+        .stdout)
+}
+
 /// A transient error, in the service's own form.
 fn busy(request: &str) -> (u16, String) {
     match request.split([' ', '?']).nth(1) {
@@ -79,6 +88,7 @@ fn busy(request: &str) -> (u16, String) {
             "<ErrorResponse><Error><Code>IDPCommunicationError</Code></Error></ErrorResponse>".to_owned(),
         ),
         Some("/managed") => (410, String::new()),
+        Some("/tenant/oauth2/v2.0/token") => (400, r#"{"error": "temporarily_unavailable"}"#.to_owned()),
         _ => (503, String::new()),
     }
 }
@@ -117,6 +127,8 @@ impl Platform {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let (status, body): (u16, String) = if requests.len() < 2 {
             busy(&request)
+        } else if requests.len() > 2 && request.starts_with("GET /once") {
+            (403, String::new())
         } else {
             answer(&request)
         };
@@ -236,6 +248,11 @@ fn a_target_with_an_identity_keeps_no_key_and_renews_its_credentials() -> Result
         let strangers: String = format!("{pod} AWS_ACCESS_KEY_ID=other AWS_SECRET_ACCESS_KEY=wrong");
         platform.backup(cluster, &strangers, "create data --to vault").ok()?;
         ensure!(platform.take().len() > 3, "expired credentials were not renewed");
+        // This service gives one token, and refuses to renew it.
+        let unrenewable: String = pod.replace("/gateway", "/once");
+        platform
+            .backup(cluster, &unrenewable, "create data --to vault --name unrenewed")
+            .ok()?;
         platform.backup(cluster, &pod, "verify vault/data").ok().map(drop)
     })
 }

@@ -9,7 +9,7 @@ mod probe;
 mod task;
 mod unproven;
 
-pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, Identity, Provider};
+pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, Identity, Provider, aws_domain};
 pub use directory::Directory;
 pub use probe::{Contents, contents, probe};
 pub use task::{now_unix_s, random, spawn};

@@ -4,13 +4,11 @@
 //! would hang; where there is one, it would act as the machine. So its builders get only the variables of the identity that the target
 //! names, and only a complete set. They repeat no request: the client does, within its patience.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_backup_core::{Error, Result};
 use hyper::{Request, Uri};
-use object_store::aws::{AmazonS3Builder, AwsCredentialProvider};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureCredentialProvider, MicrosoftAzureBuilder};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -19,19 +17,19 @@ use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 
 use super::credentials::{Identity, filled};
+use super::partitions::aws_domain;
 use super::proxy::is_loopback;
-use super::reply::{Reply, child, text};
+use super::renewal::{Expiry, renewing};
+use super::token_service::TokenService;
 use super::transfer::{AnyError, Pulse};
 use super::transport::Transport;
+use crate::task::now_unix_s;
 
 /// The builders want a bucket's name, which their credentials do not depend on.
 const ANY: &str = "any";
 
 /// The variables that an identity needs, and those that it may have.
 type Variables = (&'static [&'static str], &'static [&'static str]);
-
-/// The errors that one token service wants retried, beside those that any service does.
-type Transient = fn(&Reply) -> bool;
 
 /// Web identity (IRSA), ECS and EKS Pod Identity, in the order of Amazon's own clients.
 const AWS_WORKLOADS: [Variables; 3] = [
@@ -107,19 +105,16 @@ fn once() -> RetryConfig {
     }
 }
 
-/// STS also calls a token invalid when it cannot fetch the issuer's keys, so Amazon's own clients retry that.
-fn is_transient_at_aws(reply: &Reply) -> bool {
-    let codes: [&str; 4] = [
-        "IDPCommunicationError",
-        "InvalidIdentityToken",
-        "Throttling",
-        "ThrottlingException",
-    ];
-    // Unlike S3, it wraps the error in another element.
-    reply.document().is_some_and(|document| {
-        let code: Option<&str> = child(document.root_element(), "Error").and_then(|error| text(error, "Code"));
-        reply.status == 400 && code.is_some_and(|code| codes.contains(&code))
-    })
+/// The crate would look for STS at `amazonaws.com` in every partition.
+fn aws_builder(region: &str) -> AmazonS3Builder {
+    AmazonS3Builder::new()
+        .with_bucket_name(ANY)
+        .with_region(region)
+        .with_retry(once())
+        .with_config(
+            AmazonS3ConfigKey::StsEndpoint,
+            format!("https://sts.{region}.{}", aws_domain(region)),
+        )
 }
 
 pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
@@ -130,11 +125,13 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
             region.escape_debug()
         )));
     }
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(ANY)
-        .with_region(region)
-        .with_retry(once())
-        .with_http_connector(Service::new(transport, is_transient_at_aws));
+    let service: TokenService = match identity {
+        Identity::Workload => TokenService::AwsWorkload,
+        Identity::Instance => TokenService::Ec2Metadata,
+    };
+    let expiry: Expiry = Expiry::default();
+    let mut builder: AmazonS3Builder =
+        aws_builder(region).with_http_connector(Service::new(transport, service, &expiry));
     if identity == Identity::Workload {
         for (key, value) in settings(&AWS_WORKLOADS)? {
             builder = builder.with_config(key, value);
@@ -142,39 +139,40 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
     } else if let Some(endpoint) = variable(AWS_METADATA)? {
         builder = builder.with_metadata_endpoint(endpoint);
     }
-    Ok(Arc::clone(
+    Ok(renewing(
         builder.build().map_err(|error| unusable(&error))?.credentials(),
+        expiry,
     ))
 }
 
 pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCredentialProvider> {
-    let (kind, variables, is_transient): (&str, Variables, Transient) = match identity {
-        Identity::Workload => ("workload_identity", AZURE_WORKLOAD, |_| false),
-        // The metadata service gives these while it is being updated, for up to 70 s.
-        Identity::Instance => ("managed_identity", AZURE_INSTANCE, |reply| {
-            matches!(reply.status, 404 | 410)
-        }),
+    let (kind, variables, service): (&str, Variables, TokenService) = match identity {
+        Identity::Workload => ("workload_identity", AZURE_WORKLOAD, TokenService::Entra),
+        Identity::Instance => ("managed_identity", AZURE_INSTANCE, TokenService::AzureMetadata),
     };
+    let expiry: Expiry = Expiry::default();
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(ANY)
         .with_container_name(ANY)
         .with_credential_type(kind)
         .with_retry(once())
-        .with_http_connector(Service::new(transport, is_transient));
+        .with_http_connector(Service::new(transport, service, &expiry));
     for (key, value) in settings(&[variables])? {
         builder = builder.with_config(key, value);
     }
-    Ok(Arc::clone(
+    Ok(renewing(
         builder.build().map_err(|error| unusable(&error))?.credentials(),
+        expiry,
     ))
 }
 
 /// Without a key, Google's application default credentials: its metadata service answers for pods and for machines alike.
 pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCredentialProvider> {
+    let expiry: Expiry = Expiry::default();
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(ANY)
         .with_retry(once())
-        .with_http_connector(Service::new(transport, |_| false));
+        .with_http_connector(Service::new(transport, TokenService::Google, &expiry));
     let built = match (key, variable("GOOGLE_APPLICATION_CREDENTIALS")?) {
         // The crate's error may quote the key.
         (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
@@ -189,23 +187,25 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
             .map_err(|error| unusable(&error)),
         (None, None) => builder.build().map_err(|error| unusable(&error)),
     };
-    Ok(Arc::clone(built?.credentials()))
+    Ok(renewing(built?.credentials(), expiry))
 }
 
 /// Carries the crate's requests. Whatever may pass becomes an [`HttpError`], and nothing else does.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Service {
     transport: Transport,
     allows_plain: bool,
-    is_transient: Transient,
+    kind: TokenService,
+    expiry: Expiry,
 }
 
 impl Service {
-    fn new(transport: &Transport, is_transient: Transient) -> Self {
+    fn new(transport: &Transport, kind: TokenService, expiry: &Expiry) -> Self {
         Self {
             transport: transport.for_identities(),
             allows_plain: false,
-            is_transient,
+            kind,
+            expiry: expiry.clone(),
         }
     }
 
@@ -221,8 +221,10 @@ impl Service {
             .transport
             .exchange(Request::from_parts(head, body), &Pulse::new())
             .await?;
-        if reply.may_pass() || (self.is_transient)(&reply) {
-            return Err(reply.words().into());
+        if reply.is_ok() {
+            self.expiry.note(self.kind.lifetime(&reply, now_unix_s()));
+        } else if let Some(error) = self.kind.transient_error(&reply) {
+            return Err(error.into());
         }
         Ok(hyper::Response::builder()
             .status(reply.status)
@@ -233,9 +235,8 @@ impl Service {
 impl HttpConnector for Service {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(Self {
-            transport: self.transport.clone(),
             allows_plain: options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true"),
-            is_transient: self.is_transient,
+            ..self.clone()
         }))
     }
 }
@@ -246,5 +247,16 @@ impl HttpService for Service {
         self.exchange(request)
             .await
             .map_err(|error| HttpError::new_boxed(HttpErrorKind::Unknown, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sts_is_in_the_partition_of_its_region() {
+        let endpoint: Option<String> = aws_builder("cn-north-1").get_config_value(&AmazonS3ConfigKey::StsEndpoint);
+        assert_eq!(endpoint.unwrap(), "https://sts.cn-north-1.amazonaws.com.cn");
     }
 }

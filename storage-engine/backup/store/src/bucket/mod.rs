@@ -13,13 +13,16 @@ mod client;
 mod credentials;
 mod identities;
 mod listing;
+mod partitions;
 mod provider;
 mod proxy;
+mod renewal;
 mod reply;
 mod settings;
 mod signing;
 #[cfg(test)]
 mod tests;
+mod token_service;
 mod transfer;
 mod transport;
 
@@ -40,6 +43,7 @@ pub use aws_call::AwsCall;
 use client::{Call, Client};
 pub use credentials::{Credentials, Identity};
 use listing::{Entry, Listing};
+pub use partitions::aws_domain;
 pub use provider::Provider;
 use proxy::Routes;
 use reply::Reply;

@@ -4,6 +4,7 @@ use cairn_backup_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::partitions::{aws_domain, is_aws};
 use super::provider::Provider;
 
 const GOOGLE: &str = "https://storage.googleapis.com";
@@ -52,7 +53,7 @@ impl Bucket {
                 provider.variables()
             )));
         }
-        let aws: String = format!("https://s3.{region}.amazonaws.com");
+        let aws: String = format!("https://s3.{region}.{}", aws_domain(region));
         let whole: String = match (provider, text.split_once("://")) {
             (Provider::S3, Some((scheme, rest))) if scheme.eq_ignore_ascii_case("s3") => {
                 format!("{}/{rest}", endpoint.unwrap_or(&aws).trim_end_matches('/'))
@@ -78,8 +79,7 @@ impl Bucket {
             .map(|part| format!("{part}/"));
         let host: &str = url.host_str().unwrap_or_default();
         // PrivateLink's hosts begin with the word "bucket", and not with one's name.
-        let is_in_host: bool =
-            host.ends_with(".amazonaws.com") && host.contains(".s3.") && !host.starts_with("bucket.vpce-");
+        let is_in_host: bool = is_aws(host) && host.contains(".s3.") && !host.starts_with("bucket.vpce-");
         let depth: usize = match provider {
             Provider::S3 if is_in_host => 0,
             Provider::Azure if !host.split_once('.').is_some_and(|(_, domain)| names_account(domain)) => 2,
@@ -124,6 +124,20 @@ mod tests {
         assert_eq!(Provider::of("https://a.blob.core.windows.net/c"), Provider::Azure);
         assert_eq!(Provider::of("https://a.blob.core.windows.net.example/c"), Provider::S3);
         assert!(Bucket::parse(Provider::Azure, "http://azurite/a", "r", None).is_err());
+    }
+
+    #[test]
+    fn a_bucket_is_in_the_partition_of_its_region() {
+        for (region, domain) in [
+            ("cn-north-1", "amazonaws.com.cn"),
+            ("eusc-de-east-1", "amazonaws.eu"),
+            ("us-isob-east-1", "sc2s.sgov.gov"),
+            ("us-gov-west-1", "amazonaws.com"),
+        ] {
+            let parse = |text: &str| Bucket::parse(Provider::S3, text, region, None).unwrap();
+            assert_eq!(parse("s3://b/x").url, format!("https://s3.{region}.{domain}/b/"));
+            assert_eq!(parse(&format!("https://b.s3.{region}.{domain}/x")).prefix, "x/");
+        }
     }
 
     #[test]
