@@ -15,6 +15,15 @@ pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
     }
 }
 
+/// Only the volume's node knows of this.
+pub(crate) fn unexpanded(why: &str) -> VolumeHealthEntry {
+    VolumeHealthEntry {
+        status: VolumeHealthErrorType::Degraded.into(),
+        reason: "FilesystemNotExpanded".to_owned(),
+        message: format!("its filesystem is smaller than the volume, and the expansion is being retried: {why:.500}"),
+    }
+}
+
 /// What only a snapshot has lost is nothing to a pod.
 fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
     let lost: &api::LostBlocks = volume.lost.as_ref()?;

@@ -196,6 +196,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
         );
         tokio::spawn(node.clone().look_after());
         tokio::spawn(node.clone().watch_room());
+        tokio::spawn(node.clone().retry_expansions());
         services.push(node.clone());
         let trim_interval: Duration = Duration::from_secs(settings.trim_interval_s.into());
         if !trim_interval.is_zero() {

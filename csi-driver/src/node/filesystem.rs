@@ -103,7 +103,7 @@ fn with_flags(problem: Status, flags: &[String]) -> Status {
 
 /// Lets a mounted filesystem have all of a device that is larger: a restored volume may be larger than its snapshot.
 pub(crate) async fn fill(device: &Path, path: &Path, filesystem: &str) -> Result<(), Status> {
-    if has_grown(device).unwrap_or(false) {
+    if has_grown(device)? {
         grow(device, path, filesystem).await?;
     }
     Ok(())

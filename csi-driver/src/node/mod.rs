@@ -2,6 +2,7 @@
 
 mod busy;
 mod ephemeral;
+mod expansion;
 mod filesystem;
 pub(crate) mod freeze;
 mod options;
@@ -307,9 +308,13 @@ impl Node for NodeService {
         request: Request<csi::NodeGetVolumeHealthRequest>,
     ) -> Result<Response<csi::NodeGetVolumeHealthResponse>, Status> {
         let name = volume_id(&request.get_ref().volume_id)?;
-        let volume = self.engines.volume(&name).await?;
+        let mut health: csi::VolumeHealth = condition::of(&self.engines.volume(&name).await?);
+        let failure: Option<String> = expansion::failure(&self.devices, &name);
+        health
+            .health_statuses
+            .extend(failure.as_deref().map(condition::unexpanded));
         Ok(Response::new(csi::NodeGetVolumeHealthResponse {
-            volume_health: Some(condition::of(&volume)),
+            volume_health: Some(health),
         }))
     }
 

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::filesystem::MountOptions;
 use super::share::layout;
-use super::{filesystem, read_only};
+use super::{expansion, filesystem, read_only};
 use crate::capability::{Access, Filesystem, Role, Use};
 use crate::controller::size::signed;
 use crate::crash;
@@ -148,7 +148,8 @@ impl Staging<'_> {
         if wanted.is_read_only || flags.iter().flat_map(|flag| flag.split(',')).any(|flag| flag == "ro") {
             return Ok(());
         }
-        filesystem::fill(&device.path, path, filesystem.name()).await
+        expansion::attempt(devices, volume, &device.path, path, filesystem.name()).await;
+        Ok(())
     }
 
     /// Writes back what a filesystem's journal holds, as after a crash or in a snapshot: who only reads cannot, and finds no whole filesystem

@@ -80,7 +80,7 @@ impl Kubelet {
     }
 
     /// Asks the driver, and asks again, as a kubelet does, while that finds no engine to serve it.
-    fn ask<T, F>(&self, request: impl Fn(NodeClient<Channel>) -> F) -> Result<T>
+    pub(crate) fn ask<T, F>(&self, request: impl Fn(NodeClient<Channel>) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {

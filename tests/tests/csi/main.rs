@@ -3,6 +3,7 @@
 mod btrfs;
 mod changes;
 mod crashes;
+mod expansion;
 mod files;
 mod freeze;
 mod handover;
