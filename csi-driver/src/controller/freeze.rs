@@ -1,28 +1,9 @@
-//! The snapshot class parameter `freeze`.
-
-use std::collections::HashMap;
+//! Enforces the snapshot class parameter `freeze: required`.
 
 use cairn_api::control::{DeleteSnapshotRequest, Freeze, Snapshot};
 use tonic::Status;
 
 use super::ControllerService;
-use super::backups::TARGET;
-
-pub(super) const FREEZE: &str = "freeze";
-
-pub(super) fn mode(parameters: &HashMap<String, String>) -> Result<Freeze, Status> {
-    match parameters.get(FREEZE).map(String::as_str) {
-        None | Some("preferred") => Ok(Freeze::Unspecified),
-        Some(value) if parameters.contains_key(TARGET) => Err(Status::invalid_argument(format!(
-            "the snapshot class has {FREEZE}: '{value}', but a class with '{TARGET}' supports only 'preferred'"
-        ))),
-        Some("never") => Ok(Freeze::Never),
-        Some("required") => Ok(Freeze::Required),
-        Some(value) => Err(Status::invalid_argument(format!(
-            "the snapshot class has {FREEZE}: '{value}': use 'preferred', 'required' or 'never'"
-        ))),
-    }
-}
 
 impl ControllerService {
     /// Deletes snapshots that had to be frozen and were not, so that the snapshotter's retry takes new ones. None was reported to it.

@@ -1,39 +1,54 @@
 //! Group snapshots: crash-consistent snapshots of several volumes. A group's id is the name that all its snapshots share.
+//!
+//! If the class has a `target`, the members are [`backups`], and the id is `TARGET@NAME`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use cairn_api::control as api;
+use cairn_backup::BackupPath;
 use tonic::{Request, Response, Status};
 
-use super::backups::TARGET;
-use super::freeze::{self, FREEZE};
-use super::snapshots::{check_parameters, created, told};
-use super::{ControllerService, required};
+use super::snapshot_class::SnapshotClass;
+use super::snapshots::told;
+use super::{ControllerService, backups, required};
 use crate::names;
 use crate::protocol::csi;
 use crate::protocol::csi::group_controller_server::GroupController;
 use crate::protocol::csi::group_controller_service_capability::{Rpc, Type, rpc};
 
 /// The group that these snapshots are.
-fn group(id: &str, snapshots: &[api::Snapshot]) -> csi::VolumeGroupSnapshot {
-    let snapshots_told: Vec<csi::Snapshot> = snapshots.iter().map(told).collect();
+fn group(id: &str, members: impl IntoIterator<Item = csi::Snapshot>) -> csi::VolumeGroupSnapshot {
+    let join = |member: csi::Snapshot| csi::Snapshot {
+        group_snapshot_id: id.to_owned(),
+        ..member
+    };
+    let snapshots: Vec<csi::Snapshot> = members.into_iter().map(join).collect();
     csi::VolumeGroupSnapshot {
         group_snapshot_id: id.to_owned(),
-        creation_time: snapshots.first().map(created),
-        ready_to_use: snapshots_told.iter().all(|snapshot| snapshot.ready_to_use),
-        snapshots: snapshots_told,
+        creation_time: snapshots.first().and_then(|first| first.creation_time),
+        ready_to_use: snapshots.iter().all(|snapshot| snapshot.ready_to_use),
+        snapshots,
     }
 }
 
-/// Local snapshots must not pass for the backup that a class asks for.
-fn read_class(parameters: &HashMap<String, String>) -> Result<api::Freeze, Status> {
-    if parameters.contains_key(TARGET) {
-        return Err(Status::invalid_argument(format!(
-            "the group snapshot class has '{TARGET}', but a group snapshot makes no backup: use a BackupSchedule with `together`"
-        )));
+/// The members that a request names, if it is about a group backup. Unrelated backups may have the same name, so none is searched for.
+fn backups_of(id: &str, named: &[String]) -> Result<Option<Vec<BackupPath>>, Status> {
+    let Some((target, name)) = id.split_once('@') else {
+        return Ok(None);
+    };
+    if named.is_empty() {
+        return Err(Status::invalid_argument("the snapshot ids are missing"));
     }
-    check_parameters("group snapshot class", parameters, &[FREEZE])?;
-    freeze::mode(parameters)
+    let member = |own: &String| {
+        backups::path(own)
+            .filter(|path| path.target == target && path.name.as_deref() == Some(name))
+            .ok_or_else(|| stranger(own))
+    };
+    named.iter().map(member).collect::<Result<_, _>>().map(Some)
+}
+
+fn stranger(id: &str) -> Status {
+    Status::invalid_argument(format!("snapshot '{id}' is not of that group"))
 }
 
 impl ControllerService {
@@ -52,12 +67,19 @@ impl ControllerService {
         if volumes.is_empty() {
             return Err(Status::invalid_argument("the source volume ids are missing"));
         }
-        let freeze: api::Freeze = read_class(&request.parameters)?;
+        let freeze: api::Freeze = match SnapshotClass::read(&request.parameters)? {
+            SnapshotClass::Local(freeze) => freeze,
+            SnapshotClass::Backup(class) => {
+                let volumes: Vec<&str> = volumes.into_iter().map(String::as_str).collect();
+                let members: Vec<csi::Snapshot> = self.backups.make(&class, &volumes, &id).await?;
+                return Ok(group(&format!("{}@{id}", class.target), members));
+            }
+        };
         let there = self.group(&id).await?;
         let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
         // The list may be stale: only the meta leader's reply says that a whole group was not frozen.
         if known == volumes && freeze != api::Freeze::Required {
-            return Ok(group(&id, &there));
+            return Ok(group(&id, there.iter().map(told)));
         }
         if !there.is_empty() && known != volumes {
             if known.is_subset(&volumes) {
@@ -82,7 +104,7 @@ impl ControllerService {
             .snapshots;
         self.enforce_freeze(freeze, &made).await?;
         tracing::info!(group = id, volumes = made.len(), "made");
-        Ok(group(&id, &made))
+        Ok(group(&id, made.iter().map(told)))
     }
 }
 
@@ -94,9 +116,7 @@ fn check(id: &str, there: &[api::Snapshot], named: &[String]) -> Result<bool, St
         .clone()
         .find(|own| own.split_once('@').is_none_or(|(_, name)| name != id))
     {
-        Some(stranger) => Err(Status::invalid_argument(format!(
-            "snapshot '{stranger}' is not of that group"
-        ))),
+        Some(other) => Err(stranger(other)),
         None => Ok(absent.next().is_none()),
     }
 }
@@ -131,6 +151,12 @@ impl GroupController for ControllerService {
     ) -> Result<Response<csi::DeleteVolumeGroupSnapshotResponse>, Status> {
         let request = request.get_ref();
         let id = required("group snapshot id", &request.group_snapshot_id)?;
+        if let Some(paths) = backups_of(id, &request.snapshot_ids)? {
+            for path in &paths {
+                self.backups.delete(path).await?;
+            }
+            return Ok(Response::new(csi::DeleteVolumeGroupSnapshotResponse {}));
+        }
         let there = self.group(id).await?;
         if !there.is_empty() {
             check(id, &there, &request.snapshot_ids)?;
@@ -147,12 +173,21 @@ impl GroupController for ControllerService {
     ) -> Result<Response<csi::GetVolumeGroupSnapshotResponse>, Status> {
         let request = request.get_ref();
         let id = required("group snapshot id", &request.group_snapshot_id)?;
-        let there = self.group(id).await?;
-        if there.is_empty() {
+        let (members, is_whole): (Vec<csi::Snapshot>, bool) =
+            if let Some(paths) = backups_of(id, &request.snapshot_ids)? {
+                let there: Vec<csi::Snapshot> = self.backups.describe_group(&paths).await?;
+                let is_whole: bool = there.len() == paths.len();
+                (there, is_whole)
+            } else {
+                let there: Vec<api::Snapshot> = self.group(id).await?;
+                let is_whole: bool = !there.is_empty() && check(id, &there, &request.snapshot_ids)?;
+                (there.iter().map(told).collect(), is_whole)
+            };
+        if members.is_empty() {
             return Err(Status::not_found(format!("there is no group snapshot '{id}'")));
         }
-        let mut found: csi::VolumeGroupSnapshot = group(id, &there);
-        found.ready_to_use &= check(id, &there, &request.snapshot_ids)?;
+        let mut found: csi::VolumeGroupSnapshot = group(id, members);
+        found.ready_to_use &= is_whole;
         Ok(Response::new(csi::GetVolumeGroupSnapshotResponse {
             group_snapshot: Some(found),
         }))
@@ -164,17 +199,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_parameter_of_a_class_is_ignored() {
-        let read = |name: &str| read_class(&[(name.to_owned(), "never".to_owned())].into()).ok();
+    fn a_group_backup_has_only_backups_of_its_target_and_name() {
+        let is_member = |id: &str| backups_of("nas@both", &[id.to_owned()]).is_ok();
         assert_eq!(
-            [
-                "freeze",
-                "csi.storage.k8s.io/volumegroupsnapshot/name",
-                "frieze",
-                "target"
-            ]
-            .map(read),
-            [Some(api::Freeze::Never), Some(api::Freeze::Unspecified), None, None]
+            ["nas/wal@both", "nas/wal@other", "s3/wal@both", "wal@both"].map(is_member),
+            [true, false, false, false]
         );
     }
 

@@ -14,15 +14,16 @@ type Outcome = Option<Result<(), Status>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
-    outcomes: Mutex<BTreeMap<String, watch::Receiver<Outcome>>>,
+    /// By the paths of the backups that each job makes.
+    outcomes: Mutex<BTreeMap<Vec<String>, watch::Receiver<Outcome>>>,
     turn: Arc<Mutex<()>>,
 }
 
 impl Jobs {
-    /// Begins the job of that name unless it is begun, and says whether it is done. A failure is told once; the next call tries again.
+    /// Begins the job for these backups unless it is begun, and says whether it is done. A failure is told once; the next call tries again.
     pub(super) async fn pursue(
         &self,
-        name: &str,
+        paths: &[String],
         work: impl FnOnce() -> Result<(), Status> + Send + 'static,
     ) -> Result<bool, Status> {
         let begin = || {
@@ -39,8 +40,8 @@ impl Jobs {
         };
         let mut outcomes = self.outcomes.lock().await;
         // Who asks for these again finds their result in the cluster or the repository.
-        outcomes.retain(|other, outcome| other == name || !matches!(*outcome.borrow(), Some(Ok(()))));
-        let mut outcome: watch::Receiver<Outcome> = outcomes.entry(name.to_owned()).or_insert_with(begin).clone();
+        outcomes.retain(|other, outcome| other == paths || !matches!(*outcome.borrow(), Some(Ok(()))));
+        let mut outcome: watch::Receiver<Outcome> = outcomes.entry(paths.to_vec()).or_insert_with(begin).clone();
         drop(outcomes);
         let ended = async {
             outcome
@@ -52,17 +53,18 @@ impl Jobs {
         let Ok(ended) = tokio::time::timeout(WAIT, ended).await else {
             return Ok(false);
         };
-        self.outcomes.lock().await.remove(name);
+        self.outcomes.lock().await.remove(paths);
         ended
             .unwrap_or_else(|| Err(Status::unavailable("the worker failed")))
             .map(|()| true)
     }
 
-    pub(super) async fn is_running(&self, name: &str) -> bool {
-        self.outcomes
-            .lock()
-            .await
-            .get(name)
-            .is_some_and(|outcome| outcome.has_changed().is_ok() && outcome.borrow().is_none())
+    /// Forgets how the job for a backup has ended. Returns false while it runs.
+    pub(super) async fn forget(&self, path: &str) -> bool {
+        let is_meant = |paths: &[String]| paths.iter().any(|own| own == path);
+        let mut outcomes = self.outcomes.lock().await;
+        outcomes
+            .retain(|paths, outcome| !is_meant(paths) || outcome.has_changed().is_ok() && outcome.borrow().is_none());
+        !outcomes.keys().any(|paths| is_meant(paths))
     }
 }

@@ -21,6 +21,7 @@ mod pending_snapshots;
 mod place;
 mod readers;
 pub(crate) mod size;
+mod snapshot_class;
 mod snapshots;
 
 use std::collections::HashMap;
@@ -570,10 +571,13 @@ impl Controller for ControllerService {
         &self,
         request: Request<csi::GetSnapshotRequest>,
     ) -> Result<Response<csi::GetSnapshotResponse>, Status> {
-        let id = required("snapshot id", &request.get_ref().snapshot_id)?.parse()?;
-        let snapshot = self.snapshot(&id).await?;
+        let id: &str = required("snapshot id", &request.get_ref().snapshot_id)?;
+        let snapshot: csi::Snapshot = match backups::path(id) {
+            Some(path) => self.backups.describe(&path).await?,
+            None => snapshots::told(&self.snapshot(&id.parse()?).await?),
+        };
         Ok(Response::new(csi::GetSnapshotResponse {
-            snapshot: Some(snapshots::told(&snapshot)),
+            snapshot: Some(snapshot),
         }))
     }
 

@@ -15,7 +15,7 @@ use crate::engine::Engines;
 use crate::sector::SectorSize;
 
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
-pub(super) const SIDECARS: &str = "csi.storage.k8s.io/";
+const SIDECARS: &str = "csi.storage.k8s.io/";
 /// Also the key in a volume's context, where the operator finds it.
 pub(super) const GROW_UP_TO: &str = "growUpTo";
 const MKFS_OPTIONS: &str = "mkfsOptions";
@@ -33,7 +33,8 @@ pub(crate) struct Parameters {
     pub(crate) grow_bytes_max: Option<u64>,
 }
 
-fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+/// All but those of the sidecars.
+pub(super) fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
     let all = given.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     all.filter(|(name, _)| !name.starts_with(SIDECARS))
 }
@@ -53,7 +54,14 @@ const fn is_mutable(setting: &Setting) -> bool {
 /// `INVALID_ARGUMENT` for a parameter that cannot change, and for an invalid value.
 pub(super) fn attributes(given: &HashMap<String, String>) -> Result<VolumeSpec, Status> {
     let mut named: Parameters = Parameters::default();
-    for (name, value) in own(given) {
+    // No sidecar acts on the keys of an attributes class, whatever their prefix. The resizer may add these.
+    let is_added = |name: &str| {
+        matches!(
+            name.strip_prefix(SIDECARS),
+            Some("pvc/name" | "pvc/namespace" | "pv/name")
+        )
+    };
+    for (name, value) in given.iter().filter(|(name, _)| !is_added(name)) {
         if !SETTINGS
             .iter()
             .any(|setting| is_mutable(setting) && setting.parameter.name() == Some(name))
@@ -295,6 +303,12 @@ mod tests {
             attributes(&map(&[("encrypted", "true")])).unwrap_err().message(),
             "the parameter 'encrypted' cannot be changed: pool, replicas, spread, iops, bandwidth, binRetention, recoveryPoints can"
         );
+    }
+
+    #[test]
+    fn an_attributes_class_cannot_choose_a_filesystem() {
+        assert!(attributes(&map(&[("csi.storage.k8s.io/fstype", "xfs")])).is_err());
+        assert!(attributes(&map(&[("csi.storage.k8s.io/pvc/name", "data")])).is_ok());
     }
 
     #[test]

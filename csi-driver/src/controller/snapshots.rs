@@ -1,6 +1,5 @@
 //! CSI snapshots: taken instantly, and restored by cloning ([`super::content`]).
 
-use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -10,31 +9,16 @@ use cairn_api::control::SnapshotState;
 use cairn_api::reserved::Owner;
 use tonic::{Code, Status};
 
-use super::backups::{self, RATE, TARGET};
-use super::freeze::FREEZE;
+use super::backups;
 use super::pages::page;
-use super::parameters::SIDECARS;
 use super::size::signed;
+use super::snapshot_class::SnapshotClass;
 use super::{ControllerService, gone_is_fine, required};
 use crate::names;
 use crate::protocol::csi;
 
 /// Between a volume's name and its snapshot's, in neither of which it can be.
 const MARK: char = '@';
-
-/// Refuses a parameter that would be ignored.
-pub(super) fn check_parameters(class: &str, given: &HashMap<String, String>, valid: &[&str]) -> Result<(), Status> {
-    match given
-        .keys()
-        .find(|name| !name.starts_with(SIDECARS) && !valid.contains(&name.as_str()))
-    {
-        Some(name) => Err(Status::invalid_argument(format!(
-            "the {class} has a parameter '{name}': the valid ones are '{}'",
-            valid.join("', '")
-        ))),
-        None => Ok(()),
-    }
-}
 
 /// Which snapshot: `VOLUME@NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,12 +117,10 @@ impl ControllerService {
     pub(super) async fn make_snapshot(&self, request: &csi::CreateSnapshotRequest) -> Result<csi::Snapshot, Status> {
         let volume = required("source volume id", &request.source_volume_id)?;
         let name = names::volume(required("snapshot's name", &request.name)?);
-        check_parameters("snapshot class", &request.parameters, &[FREEZE, TARGET, RATE])?;
-        let freeze: api::Freeze = super::freeze::mode(&request.parameters)?;
-        let bytes_per_s: Option<u64> = backups::rate(&request.parameters)?;
-        if let Some(target) = request.parameters.get(TARGET) {
-            return self.backups.make(target, volume, &name, bytes_per_s).await;
-        }
+        let freeze: api::Freeze = match SnapshotClass::read(&request.parameters)? {
+            SnapshotClass::Local(freeze) => freeze,
+            SnapshotClass::Backup(class) => return Ok(self.backups.make(&class, &[volume], &name).await?.remove(0)),
+        };
         let id = SnapshotId {
             volume: self.engines.volume(volume).await?.name,
             name,

@@ -21,7 +21,7 @@ use crate::user::{MIB, alone, files, json, listed, noisy, read};
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
 
-fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
+pub(crate) fn volume_of_backup(name: &str, handle: &str) -> csi::CreateVolumeRequest {
     let access_mode = Some(AccessMode {
         mode: access_mode::Mode::SingleNodeWriter.into(),
     });
@@ -37,14 +37,14 @@ fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
         }],
         volume_content_source: Some(csi::VolumeContentSource {
             r#type: Some(Type::Snapshot(SnapshotSource {
-                snapshot_id: HANDLE.to_owned(),
+                snapshot_id: handle.to_owned(),
             })),
         }),
         ..csi::CreateVolumeRequest::default()
     }
 }
 
-fn await_no_hold(cluster: &Cluster) -> Result<()> {
+pub(crate) fn await_no_hold(cluster: &Cluster) -> Result<()> {
     wait::until("nothing is held", TIMEOUT, || {
         files(&cluster.dir().join("nas/holds"))
             .is_empty()
@@ -65,6 +65,12 @@ fn refuses_without(cluster: &Cluster, pack: &Path, restore: impl Fn(&str) -> Cod
 /// Adds the target, and starts a controller that has it.
 fn connect(cluster: &Cluster) -> Result<(Controller, Runtime, ControllerClient<Channel>)> {
     json(cluster, "target add nas dir nas --recovery-key-file key")?;
+    let (controller, runtime, channel): (Controller, Runtime, Channel) = start(cluster)?;
+    Ok((controller, runtime, ControllerClient::new(channel)))
+}
+
+/// Starts a controller with the user's targets.
+pub(crate) fn start(cluster: &Cluster) -> Result<(Controller, Runtime, Channel)> {
     let targets: PathBuf = files(&cluster.dir().join("backup-targets"))[0].with_file_name("");
     let controller = Controller::start(
         cluster.binaries(),
@@ -74,8 +80,8 @@ fn connect(cluster: &Cluster) -> Result<(Controller, Runtime, ControllerClient<C
     )?;
     let runtime = Runtime::new()?;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
-    let client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
-    Ok((controller, runtime, client))
+    let channel: Channel = runtime.block_on(endpoint.connect())?;
+    Ok((controller, runtime, channel))
 }
 
 fn backup_request() -> csi::CreateSnapshotRequest {
@@ -135,7 +141,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     })?;
     let restore = |name: &str| {
         runtime
-            .block_on(client.clone().create_volume(volume_of_backup(name)))
+            .block_on(client.clone().create_volume(volume_of_backup(name, HANDLE)))
             .map_or_else(|status| status.code(), |_| Code::Ok)
     };
     ensure!([restore("claim"), restore("claim")] == [Code::Ok; 2]);

@@ -5,6 +5,7 @@ mod admission;
 mod at_once;
 mod copies;
 mod csi;
+mod csi_groups;
 mod failovers;
 mod gate;
 mod identities;

@@ -45,6 +45,13 @@ pub struct Order {
 }
 
 impl Order {
+    fn is_one_instant(&self, snapshots: &[api::Snapshot]) -> bool {
+        self.volumes.len() == 1
+            || snapshots
+                .iter()
+                .all(|one| one.together_id != 0 && one.together_id == snapshots[0].together_id)
+    }
+
     /// Nobody misses such a backup: its volume stays awake.
     fn is_for_sleep(&self) -> bool {
         self.name.starts_with(ASLEEP)
@@ -217,11 +224,7 @@ impl Cluster {
                 order.volumes.keys().cloned().collect::<Vec<String>>().join(", ")
             )));
         }
-        let is_one_instant: bool = order.volumes.len() == 1
-            || there
-                .iter()
-                .all(|one| one.together_id != 0 && one.together_id == there[0].together_id);
-        if is_begun && there.len() == lacking.len() && is_one_instant {
+        if is_begun && there.len() == lacking.len() && order.is_one_instant(&there) {
             return Ok((there, true));
         }
         if lacking.len() < order.volumes.len() {
@@ -267,17 +270,34 @@ impl Cluster {
         )))
     }
 
-    /// Makes the snapshot for one volume's backup, unless it is there. For who never uses a name twice, and has to answer before the copy.
-    pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
+    /// Finds or makes the snapshots for those of an order's backups that are not `done`. For a caller that never uses a name twice, and
+    /// has to answer before the copy.
+    pub fn cut_for(&self, repository: &Repository, order: &Order, done: &[BackupId]) -> Result<Vec<api::Snapshot>> {
+        let mut lacking: Vec<String> = order.volumes.keys().cloned().collect();
+        lacking.retain(|volume| done.iter().all(|id| id.volume != *volume));
+        let name: String = name_for(repository, &order.name);
         let cut = || {
+            let mut there: Vec<api::Snapshot> = Vec::new();
+            for volume in &lacking {
+                let all: Vec<api::Snapshot> = self.snapshots(repository, &self.source(volume)?.name)?;
+                there.extend(all.into_iter().find(|snapshot| snapshot.name == name));
+            }
+            if there.len() == lacking.len() && order.is_one_instant(&there) {
+                return Ok(there);
+            }
+            if !there.is_empty() || !done.is_empty() {
+                return Err(Error::Invalid(format!(
+                    "backup '{}' was begun, and not all of its volumes have a snapshot of that instant: take another one",
+                    order.name
+                )));
+            }
             repository.check_writable()?;
-            self.admit_backup(repository, volume, backup)?;
-            let name: String = name_for(repository, backup);
-            Ok(self
-                .cut(&[self.source(volume)?.name], &name, api::Freeze::Unspecified)?
-                .remove(0))
+            for volume in &lacking {
+                self.admit_backup(repository, volume, &order.name)?;
+            }
+            self.cut(&lacking, &name, api::Freeze::Unspecified)
         };
-        cut().inspect_err(|error| self.report_unprepared(repository, &[volume.to_owned()], error))
+        cut().inspect_err(|error| self.report_unprepared(repository, &lacking, error))
     }
 
     /// Backs up a snapshot that was made for an order.

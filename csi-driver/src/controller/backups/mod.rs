@@ -3,8 +3,8 @@
 //! Their id is `TARGET/VOLUME@NAME`, which is valid in every cluster that has the target. A backup is ready once it is committed, and a
 //! volume restored from it is usable immediately.
 
-use std::collections::{BTreeMap, HashMap};
-use std::num::NonZeroU32;
+mod make;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -14,7 +14,7 @@ use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_backup::settings::of_backup;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Manifest, Order, Pin, Repository, Targets, restore};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Manifest, Pin, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 use tonic::{Code, Status};
@@ -26,10 +26,6 @@ use crate::engine::Engines;
 use crate::protocol::csi;
 use crate::sector::SectorSize;
 
-/// The parameter of a snapshot class.
-pub(super) const TARGET: &str = "target";
-/// The parameter that sets a backup's read rate, which otherwise gives way to clients.
-pub(super) const RATE: &str = "mibPerSecond";
 /// How long engines and store may be away: within the sidecars' time-out.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Half of what the provisioner allows a call.
@@ -66,17 +62,55 @@ fn told(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: b
     }
 }
 
-/// The backup that an earlier call has made, if it is this cluster's and can be restored.
-fn made_before(cluster: &Cluster, repository: &Repository, path: &BackupPath) -> Result<BackupId, Error> {
-    let id: BackupId = path.find(repository)?;
-    let manifest: Manifest = repository.manifest(&id)?;
-    if manifest.subject.cluster != cluster.id() {
-        return Err(Error::Invalid(format!(
-            "backup {path} already exists, from cluster {}: give the snapshot another name",
-            manifest.subject.cluster
-        )));
+/// The backup that a path names, once it is committed.
+fn committed(repository: &Repository, path: &BackupPath) -> Result<Option<BackupId>, Error> {
+    match path.find(repository) {
+        Err(Error::NotFound(_)) => Ok(None),
+        found => found.map(Some),
     }
-    repository.check_restorable(&id, &manifest).map(|()| id)
+}
+
+/// Refuses a backup that only has the same name as the others.
+fn check_together(id: &BackupId, manifest: &Manifest, group: &[BackupPath]) -> Result<(), Error> {
+    let mut volumes = group.iter().flat_map(|path| &path.volume);
+    match volumes.find(|volume| **volume != id.volume && !manifest.subject.together.contains(volume)) {
+        Some(other) => Err(Error::Invalid(format!(
+            "backup {id} exists, and was not taken together with volume '{other}'"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// How far the backup of one volume is.
+enum Member {
+    /// Not begun, or begun before this controller has started.
+    Unknown,
+    Cut(Box<api::Snapshot>),
+    Committed(BackupId),
+}
+
+impl Member {
+    fn backup(&self) -> Option<BackupId> {
+        match self {
+            Self::Committed(id) => Some(id.clone()),
+            Self::Unknown | Self::Cut(_) => None,
+        }
+    }
+
+    fn snapshot(&self) -> Option<api::Snapshot> {
+        match self {
+            Self::Cut(cut) => Some((**cut).clone()),
+            Self::Unknown | Self::Committed(_) => None,
+        }
+    }
+
+    fn told(&self, path: &BackupPath) -> Option<csi::Snapshot> {
+        match self {
+            Self::Unknown => None,
+            Self::Cut(cut) => Some(told(path, cut.size_bytes, cut.created_unix_s, false)),
+            Self::Committed(id) => Some(told(path, id.size_bytes, id.created_unix_s, true)),
+        }
+    }
 }
 
 /// What is done with a backup.
@@ -161,90 +195,62 @@ impl Backups {
         found.ok_or_else(|| Status::internal(format!("the search for backup {path} ended without a result")))
     }
 
+    /// It names no group, since Kubernetes imports no snapshot of a group that it does not know.
     pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {
-        let id: BackupId = self.ask(path, |_, repository, path| path.find(repository)).await?;
-        Ok(told(path, id.size_bytes, id.created_unix_s, true))
+        // The sidecar polls the members of a group while they are copied, and takes a missing one for an error.
+        let pending: Option<api::Snapshot> = self.pending(path).await;
+        match (
+            self.ask(path, |_, repository, path| path.find(repository)).await,
+            pending,
+        ) {
+            (Err(status), Some(cut)) if status.code() == Code::NotFound => {
+                Ok(told(path, cut.size_bytes, cut.created_unix_s, false))
+            }
+            (found, _) => found.map(|id| told(path, id.size_bytes, id.created_unix_s, true)),
+        }
     }
 
-    pub(super) async fn make(
-        &self,
-        target: &str,
-        volume: &str,
-        name: &str,
-        bytes_per_s: Option<u64>,
-    ) -> Result<csi::Snapshot, Status> {
-        let path: BackupPath = format!("{target}/{volume}@{name}")
-            .parse()
-            .map_err(|error| status(&error))?;
-        // Also while the store is unreachable.
+    /// Those members of a group that are committed or being copied.
+    pub(super) async fn describe_group(&self, paths: &[BackupPath]) -> Result<Vec<csi::Snapshot>, Status> {
+        let members: Vec<Member> = self.members(paths).await?;
+        let ids: Vec<BackupId> = members.iter().filter_map(Member::backup).collect();
+        let group: Vec<BackupPath> = paths.to_vec();
+        self.ask(&paths[0], move |_, repository, _| {
+            ids.iter()
+                .try_for_each(|id| check_together(id, &repository.manifest(id)?, &group))
+        })
+        .await?;
+        Ok(paths
+            .iter()
+            .zip(&members)
+            .filter_map(|(path, member)| member.told(path))
+            .collect())
+    }
+
+    /// How far each of these backups is. There is at least one, and all have the same target.
+    async fn members(&self, paths: &[BackupPath]) -> Result<Vec<Member>, Status> {
+        // First, so that they are renewed also while the store is unreachable.
+        let mut known: Vec<(BackupPath, Member)> = Vec::new();
+        for path in paths {
+            known.push((
+                path.clone(),
+                self.pending(path)
+                    .await
+                    .map_or(Member::Unknown, |cut| Member::Cut(cut.into())),
+            ));
+        }
+        self.ask(&paths[0], move |_, repository, _| {
+            let look_up = |(path, member)| Ok(committed(repository, &path)?.map_or(member, Member::Committed));
+            known.into_iter().map(look_up).collect()
+        })
+        .await
+    }
+
+    async fn pending(&self, path: &BackupPath) -> Option<api::Snapshot> {
         self.pending_snapshots
             .lock()
             .await
-            .renew(&path.to_string(), Instant::now());
-        match self.ask(&path, made_before).await {
-            Err(missing) if missing.code() == Code::NotFound => {}
-            known => {
-                let id: BackupId = known?;
-                self.forget_cut(&path).await;
-                return Ok(told(&path, id.size_bytes, id.created_unix_s, true));
-            }
-        }
-        let (volume, name): (String, String) = (volume.to_owned(), name.to_owned());
-        let order = Order {
-            volumes: [(volume.clone(), BTreeMap::new())].into(),
-            name: name.clone(),
-            bytes_per_s,
-            ..Order::default()
-        };
-        let snapshot: api::Snapshot = self.cut(&path, volume, name).await?;
-        let (size_bytes, created_unix_s): (u64, u64) = (snapshot.size_bytes, snapshot.created_unix_s);
-        let copy = self.job(&path, move |cluster, repository, path| {
-            let found: Result<BackupId, Error> = path.find(repository);
-            if let Err(Error::NotFound(_)) = found {
-                let made = match cluster.copy(repository, &order, &snapshot, &|_, _, _| {}) {
-                    // Only after a final error does the sidecar let the VolumeSnapshot be deleted.
-                    Err(_) if cluster.is_gone(&snapshot) => Err(Error::Invalid(format!(
-                        "the snapshot for backup {path} was deleted before it was copied: take another one"
-                    ))),
-                    copied => copied.inspect_err(|error| {
-                        cluster.report_unprepared(repository, std::slice::from_ref(&snapshot.volume), error);
-                    }),
-                }?;
-                tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
-                if let lost_bytes @ 1.. = made.manifest.lost.bytes() {
-                    tracing::error!(backup = %path, lost_bytes, "a backup lacks blocks that its volume has lost");
-                }
-                return Ok(());
-            }
-            found.map(drop)
-        });
-        let is_ready: bool = self.jobs.pursue(&path.to_string(), copy).await?;
-        if is_ready {
-            self.forget_cut(&path).await;
-        }
-        Ok(told(&path, size_bytes, created_unix_s, is_ready))
-    }
-
-    /// The snapshot of a backup's first call. If that is deleted meanwhile, the backup must fail rather than hold a later instant.
-    async fn cut(&self, path: &BackupPath, volume: String, name: String) -> Result<api::Snapshot, Status> {
-        if let Some(first) = self
-            .pending_snapshots
-            .lock()
-            .await
             .renew(&path.to_string(), Instant::now())
-        {
-            return Ok(first);
-        }
-        let snapshot: api::Snapshot = self
-            .ask(path, move |cluster, repository, _| {
-                cluster.cut_for(repository, &volume, &name)
-            })
-            .await?;
-        Ok(self
-            .pending_snapshots
-            .lock()
-            .await
-            .insert(path.to_string(), snapshot, Instant::now()))
     }
 
     async fn forget_cut(&self, path: &BackupPath) {
@@ -253,7 +259,7 @@ impl Backups {
 
     /// Its space comes back with the next collection.
     pub(super) async fn delete(&self, path: &BackupPath) -> Result<(), Status> {
-        if self.jobs.is_running(&path.to_string()).await {
+        if !self.jobs.forget(&path.to_string()).await {
             return Err(Status::aborted(format!(
                 "backup {path} is in progress, and will be deleted when it finishes"
             )));
@@ -316,35 +322,5 @@ impl Backups {
             let _ = self.ask(&path, move |_, repository, _| repository.release(&pin)).await;
         }
         made
-    }
-}
-
-/// The read rate that a snapshot class asks for, in bytes per second.
-pub(super) fn rate(parameters: &HashMap<String, String>) -> Result<Option<u64>, Status> {
-    let Some(text) = parameters.get(RATE) else {
-        return Ok(None);
-    };
-    match text.parse::<NonZeroU32>() {
-        Ok(mib) if parameters.contains_key(TARGET) => Ok(Some(u64::from(mib.get()) << 20)),
-        _ => Err(Status::invalid_argument(format!(
-            "the snapshot class has {RATE} '{text}': it must be a positive integer, in a class with a '{TARGET}'"
-        ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rate_is_a_positive_number_beside_a_target() {
-        let of =
-            |pairs: &[(&str, &str)]| rate(&pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect()).ok();
-        assert_eq!(of(&[(TARGET, "vault")]), Some(None));
-        assert_eq!(of(&[(TARGET, "vault"), (RATE, "50")]), Some(Some(50 << 20)));
-        assert_eq!(of(&[(RATE, "50")]), None);
-        for wrong in ["0", "-1", "50Mi", ""] {
-            assert_eq!(of(&[(TARGET, "vault"), (RATE, wrong)]), None, "{wrong}");
-        }
     }
 }

@@ -1,0 +1,129 @@
+//! Makes the backups of one volume, or of several at one instant, over as many calls as the sidecar needs.
+//!
+//! The first call takes the snapshots, and one job copies them in turn. A controller that has restarted finds the committed backups in
+//! the repository, and the others' snapshots in the cluster. If one of those is deleted, the backup fails rather than mix two instants.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use cairn_api::control as api;
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Order, Repository};
+use tonic::Status;
+
+use super::{Backups, Member, check_together, committed, status};
+use crate::controller::snapshot_class::BackupClass;
+use crate::protocol::csi;
+
+impl Backups {
+    /// Returns one snapshot for each volume, of which there is at least one.
+    pub(in crate::controller) async fn make(
+        &self,
+        class: &BackupClass,
+        volumes: &[&str],
+        name: &str,
+    ) -> Result<Vec<csi::Snapshot>, Status> {
+        let ids: Vec<String> = volumes
+            .iter()
+            .map(|volume| format!("{}/{volume}@{name}", class.target))
+            .collect();
+        let paths: Result<Vec<BackupPath>, Error> = ids.iter().map(|id| id.parse()).collect();
+        let paths: Vec<BackupPath> = paths.map_err(|error| status(&error))?;
+        let order: Order = Order {
+            volumes: volumes
+                .iter()
+                .map(|&volume| (volume.to_owned(), BTreeMap::new()))
+                .collect(),
+            name: name.to_owned(),
+            bytes_per_s: class.bytes_per_s,
+            ..Order::default()
+        };
+        let members: Vec<Member> = self.prepare(&paths, &order).await?;
+        let left: Vec<(BackupPath, api::Snapshot)> = paths
+            .iter()
+            .zip(&members)
+            .filter_map(|(path, member)| Some((path.clone(), member.snapshot()?)))
+            .collect();
+        let is_committed: bool = left.is_empty();
+        let job = self.job(&paths[0], move |cluster, repository, _| {
+            left.iter()
+                .try_for_each(|(path, snapshot)| copy(cluster, repository, &order, path, snapshot))
+        });
+        let is_ready: bool = is_committed || self.jobs.pursue(&ids, job).await?;
+        let mut snapshots: Vec<csi::Snapshot> = Vec::new();
+        for (path, member) in paths.iter().zip(&members) {
+            let mut snapshot: csi::Snapshot = member
+                .told(path)
+                .ok_or_else(|| Status::internal(format!("backup {path} has no snapshot")))?;
+            if is_ready {
+                snapshot.ready_to_use = true;
+                self.forget_cut(path).await;
+            }
+            snapshots.push(snapshot);
+        }
+        Ok(snapshots)
+    }
+
+    /// Checks the members that are committed, and sees to it that the others have snapshots.
+    async fn prepare(&self, paths: &[BackupPath], order: &Order) -> Result<Vec<Member>, Status> {
+        let mut members: Vec<Member> = self.members(paths).await?;
+        let done: Vec<BackupId> = members.iter().filter_map(Member::backup).collect();
+        // The checks cost too much for each poll.
+        if done.len() < members.len() && !members.iter().any(|member| matches!(member, Member::Unknown)) {
+            return Ok(members);
+        }
+        let (group, order): (Vec<BackupPath>, Order) = (paths.to_vec(), order.clone());
+        let cuts: Vec<api::Snapshot> = self
+            .ask(&paths[0], move |cluster, repository, _| {
+                done.iter()
+                    .try_for_each(|id| check_own(cluster, repository, id, &group))?;
+                cluster.cut_for(repository, &order, &done)
+            })
+            .await?;
+        let mut pending = self.pending_snapshots.lock().await;
+        for (path, member) in paths.iter().zip(&mut members) {
+            if let Some(cut) = cuts.iter().find(|cut| path.volume.as_ref() == Some(&cut.volume)) {
+                *member = Member::Cut(pending.insert(path.to_string(), cut.clone(), Instant::now()).into());
+            }
+        }
+        Ok(members)
+    }
+}
+
+/// A backup counts as made by an earlier call if it is this cluster's, is of this group, and can be restored.
+fn check_own(cluster: &Cluster, repository: &Repository, id: &BackupId, group: &[BackupPath]) -> Result<(), Error> {
+    let manifest: Manifest = repository.manifest(id)?;
+    if manifest.subject.cluster != cluster.id() {
+        return Err(Error::Invalid(format!(
+            "backup {id} already exists, from cluster {}: give the snapshot another name",
+            manifest.subject.cluster
+        )));
+    }
+    check_together(id, &manifest, group)?;
+    repository.check_restorable(id, &manifest)
+}
+
+fn copy(
+    cluster: &Cluster,
+    repository: &Repository,
+    order: &Order,
+    path: &BackupPath,
+    snapshot: &api::Snapshot,
+) -> Result<(), Error> {
+    if committed(repository, path)?.is_some() {
+        return Ok(());
+    }
+    let made = match cluster.copy(repository, order, snapshot, &|_, _, _| {}) {
+        // Only after a final error does the sidecar let the VolumeSnapshot be deleted.
+        Err(_) if cluster.is_gone(snapshot) => Err(Error::Invalid(format!(
+            "the snapshot for backup {path} was deleted before it was copied: take another one"
+        ))),
+        copied => copied.inspect_err(|error| {
+            cluster.report_unprepared(repository, std::slice::from_ref(&snapshot.volume), error);
+        }),
+    }?;
+    tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
+    if let lost_bytes @ 1.. = made.manifest.lost.bytes() {
+        tracing::error!(backup = %path, lost_bytes, "a backup lacks blocks that its volume has lost");
+    }
+    Ok(())
+}
