@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::version;
+use super::{features, version};
 use crate::args::PreflightArgs;
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, is_ready, items, name, obstacle, text};
@@ -35,10 +35,6 @@ pub(super) fn checks(kubectl: &Kubectl, args: &PreflightArgs, image: &str) -> Re
                 .run(&["auth", "can-i", "create", kind, "--all-namespaces"])
                 .is_ok()
         });
-    let has_snapshots: bool = kubectl
-        .run(&["api-versions"])?
-        .lines()
-        .any(|line| line == "snapshot.storage.k8s.io/v1");
     let mut checks: Vec<Check> = vec![
         Check::new("kubernetes", &server).fail_if(version(&server) < (1, 30), "upgrade to 1.30 or later"),
         Check::new("permissions", if may_install { "cluster-wide" } else { "too few" })
@@ -46,11 +42,8 @@ pub(super) fn checks(kubectl: &Kubectl, args: &PreflightArgs, image: &str) -> Re
         Check::new("nodes", format!("{} ready, {} not", nodes.len(), away.len()))
             .fail_if(nodes.is_empty(), "start a Linux node, or correct --selector")
             .warn_if(!away.is_empty(), "start the others, and check again"),
-        Check::new("snapshots", if has_snapshots { "API present" } else { "API missing" }).warn_if(
-            !has_snapshots,
-            "for VolumeSnapshots, install their CRDs and a snapshot controller",
-        ),
     ];
+    checks.extend(features::checks(&server, &kubectl.run(&["api-versions"])?));
     if nodes.is_empty() || !may_install {
         return Ok(checks);
     }

@@ -1,5 +1,6 @@
 //! `cairn preflight`: checks the requirements for running Cairn, and names a remedy for each problem.
 
+mod features;
 mod kubernetes;
 #[cfg(target_os = "linux")]
 mod machine;
