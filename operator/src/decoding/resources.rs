@@ -4,7 +4,8 @@
 //! It is reported, and a namespaced object then counts as deleted, which harms only the namespace that has written it.
 //!
 //! A cluster-scoped object stays in the reply and fails it. Only an administrator can write one, and its absence would be
-//! acted on: engines would lose a pool's directory, and the backup pod a target's key.
+//! acted on: engines would lose a pool's directory, and the backup pod a target's key. A `Volume` is the exception:
+//! it cannot be created again while it exists, so only its own volume waits.
 
 use std::sync::LazyLock;
 
@@ -20,7 +21,7 @@ pub(super) struct Resource {
     /// The start of its URLs, up to the version.
     prefix: String,
     plural: String,
-    is_namespaced: bool,
+    may_be_left_out: bool,
     has_status: bool,
     blank_spec: Value,
     decode: Decoder,
@@ -55,7 +56,7 @@ impl Resource {
         Self {
             prefix: format!("/apis/{}/{}/", spec.group, spec.versions[0].name),
             plural: spec.names.plural.clone(),
-            is_namespaced: spec.scope == "Namespaced",
+            may_be_left_out: spec.scope == "Namespaced" || spec.names.kind == "Volume",
             has_status: fields["status"].is_object(),
             blank_spec: blank(&fields["spec"]),
             decode: kind.decode,
@@ -119,10 +120,10 @@ impl Resource {
         }
         let Err(error) = self.check(object) else { return true };
         reporter.report(self.path(object), object, &error, self.has_status);
-        if self.is_namespaced {
+        if self.may_be_left_out {
             (object["spec"], object["status"]) = (self.blank_spec.clone(), Value::Null);
         }
-        !self.is_namespaced
+        !self.may_be_left_out
     }
 
     fn prune(&self, status: &mut Map<String, Value>) {

@@ -142,15 +142,17 @@ async fn whatever_a_schema_accepts_is_decoded_or_reported() {
             .collect();
         assert_eq!(
             items.len(),
-            if spec.scope == "Namespaced" {
+            if spec.scope == "Namespaced" || spec.names.kind == "Volume" {
                 decoded.len()
             } else {
                 objects.len()
             }
         );
         for object in objects.iter().filter(|own| !decoded.contains(&name(own))) {
-            println!("unreadable: {object}");
-            assert!(!indispensable.contains(&spec.names.kind.as_str()) && object["status"].is_null());
+            assert!(
+                !indispensable.contains(&spec.names.kind.as_str()) && object["status"].is_null(),
+                "{object}"
+            );
             if spec.versions[0]
                 .subresources
                 .as_ref()
