@@ -194,14 +194,8 @@ async fn run_node(settings: settings::Node) -> Result<()> {
             dir.join("inline"),
             settings.inline_volumes,
         );
-        tokio::spawn(node.clone().look_after());
-        tokio::spawn(node.clone().watch_room());
-        tokio::spawn(node.clone().retry_expansions());
+        node.start_housekeeping(Duration::from_secs(settings.trim_interval_s.into()));
         services.push(node.clone());
-        let trim_interval: Duration = Duration::from_secs(settings.trim_interval_s.into());
-        if !trim_interval.is_zero() {
-            tokio::spawn(node.clone().trim_every(trim_interval));
-        }
         node
     };
     let shares: Option<Arc<Shares>> = if settings.sharing.shared_filesystems {

@@ -120,6 +120,16 @@ impl NodeService {
             .ok_or_else(|| Status::failed_precondition(refusal))
     }
 
+    /// Starts the work that no request asks for. An interval of zero disables trimming.
+    pub(crate) fn start_housekeeping(&self, trim_interval: Duration) {
+        tokio::spawn(self.clone().look_after());
+        tokio::spawn(self.clone().watch_room());
+        tokio::spawn(self.clone().retry_expansions());
+        if !trim_interval.is_zero() {
+            tokio::spawn(self.clone().trim_every(trim_interval));
+        }
+    }
+
     /// Looks after the volumes that this node has, for ever: those that an earlier driver has left, too.
     pub(crate) async fn look_after(self) {
         let mut unfinished = BTreeSet::new();
