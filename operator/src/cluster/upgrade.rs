@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::control::{Drain, Health};
+use cairn_api::control::{Drain, GetKeyStatusRequest, Health};
+use cairn_client::{Engines, Kind};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
@@ -25,6 +26,7 @@ use crate::health::{self, HealthReport, Holder};
 
 /// How long the cache may take to show a deletion, just after it was found current.
 const CACHE_LAG_MAX: Duration = Duration::from_secs(3);
+const KEY_CHECK_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Takes the step if it can be taken, and returns what came of it. `engines` is the new DaemonSet.
 pub(super) async fn step(
@@ -103,6 +105,9 @@ async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Resul
     let Some(health_report) = &seen.health_report else {
         return Ok(Some("the cluster does not answer".to_owned()));
     };
+    if let Some(why) = key_obstacle(context, seen, name).await {
+        return Ok(Some(format!("{name} cannot stop now: {why}")));
+    }
     let away: BTreeSet<String> = budgets::let_go(context).await?;
     // The only node could never have a permit, and would take no new volumes while it asks.
     let has_others = |health: &&Health| health.nodes.iter().any(|node| !node.gone && node.name != name);
@@ -110,6 +115,31 @@ async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Resul
         Some(health) => ask(context, health_report, health, name, &away).await,
         None => quorums::loss(cluster, name, &away),
     })
+}
+
+/// A drain approval checks master keys, too. But the only node gets none, and another may have had its own for long.
+async fn key_obstacle(context: &Context, seen: &ObservedCluster, name: &str) -> Option<String> {
+    let address: String = seen
+        .serving()
+        .find(|engine| engine.name == name)?
+        .control_address
+        .clone();
+    let (engine, request): (Engines, GetKeyStatusRequest) = (
+        context.certificates.engines(vec![address], KEY_CHECK_TIME_MAX),
+        GetKeyStatusRequest {
+            everywhere: false,
+            before_restart: true,
+        },
+    );
+    match engine
+        .call_once("its master keys cannot be checked", async move |client| {
+            client.get_key_status(request).await
+        })
+        .await
+    {
+        Ok(reply) => Some(reply.into_inner().restart_obstacle).filter(|why| !why.is_empty()),
+        Err(failure) => (failure.kind == Kind::Unavailable).then_some(failure.what),
+    }
 }
 
 /// Asks for the permit, and returns why it is not granted. The budgets of those in `away` are open.

@@ -72,12 +72,8 @@ fn kms(
     if region.is_empty() || !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
         return Err(invalid("encryption.kms.region", region, "write it like eu-west-1"));
     }
-    let endpoint: String = endpoint.unwrap_or_else(|| {
-        format!(
-            "https://kms.{region}.amazonaws.com{}",
-            if region.starts_with("cn-") { ".cn" } else { "" }
-        )
-    });
+    let endpoint: String =
+        endpoint.unwrap_or_else(|| format!("https://kms.{region}.{}", cairn_backup_store::aws_domain(&region)));
     Endpoint::parse(&endpoint).map_err(|rule| invalid("encryption.kms.endpoint", &endpoint, rule))?;
     if !["instance", "workload"].contains(&credentials.as_str()) && !credentials.starts_with('/') {
         // It may be a secret.
