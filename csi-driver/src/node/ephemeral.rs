@@ -195,6 +195,16 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
             "growUpTo needs a PVC: use a generic ephemeral volume",
         ));
     }
+    // Pods that earlier releases have started with these must start again.
+    let ignored = ["binRetention", "recoveryPoints", "csi.storage.k8s.io/fstype"]
+        .into_iter()
+        .filter(|name| context.contains_key(*name));
+    for attribute in ignored.chain(parameters.is_local.then_some("locality")) {
+        tracing::warn!(
+            attribute,
+            "an inline volume's attribute has no effect: use a generic ephemeral volume"
+        );
+    }
     Ok((parameters, size))
 }
 
