@@ -44,6 +44,20 @@ spec:
                   minLength: 1
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
+                keepDays:
+                  description: Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims, and otherwise to keep them.
+                  maximum: 3650.0
+                  minimum: 1.0
+                  nullable: true
+                  type: integer
+                otherClaims:
+                  description: More PVCs, of which all are reverted or none. They need snapshots of the same name, as a group snapshot gives them.
+                  items:
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  maxItems: 100
+                  type: array
                 snapshot:
                   description: Revert to the snapshot that has this name in Cairn, such as the undoSnapshot of an earlier VolumeRevert.
                   maxLength: 253
@@ -105,6 +119,88 @@ spec:
                   default: ""
                   description: When that was taken, and what the revert changes.
                   type: string
+                progress:
+                  description: "With otherClaims or keepDays: how far it is."
+                  nullable: true
+                  properties:
+                    failure:
+                      description: Why it has failed, or is being taken back.
+                      nullable: true
+                      properties:
+                        exitCode:
+                          description: The exit code of `kubectl cairn` for it.
+                          maximum: 255.0
+                          minimum: 0.0
+                          type: integer
+                        message:
+                          description: What happened.
+                          type: string
+                        remedy:
+                          description: What to do about it.
+                          type: string
+                      required:
+                        - exitCode
+                        - message
+                        - remedy
+                      type: object
+                    phase:
+                      description: What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+                      enum:
+                        - Planning
+                        - Planned
+                        - Stopping
+                        - Reverting
+                        - RestoringTemplate
+                        - Starting
+                        - Undeleting
+                        - Binding
+                        - TakingBack
+                        - Restarting
+                        - Succeeded
+                        - Failed
+                      type: string
+                    since:
+                      description: When the phase began, in Unix seconds.
+                      minimum: 0.0
+                      type: integer
+                  required:
+                    - phase
+                    - since
+                  type: object
+                reverts:
+                  description: "With otherClaims or keepDays: each PVC."
+                  items:
+                    description: The revert of one PVC.
+                    properties:
+                      claim:
+                        description: The PVC's name.
+                        type: string
+                      snapshot:
+                        description: The snapshot or recovery point, by its name in Cairn; empty if the PVC stays as it is.
+                        type: string
+                      time:
+                        description: When that was taken.
+                        type: string
+                      trimBytes:
+                        description: What is discarded.
+                        minimum: 0.0
+                        type: integer
+                      volume:
+                        description: Its volume.
+                        type: string
+                      writeBytes:
+                        description: What is written back.
+                        minimum: 0.0
+                        type: integer
+                    required:
+                      - claim
+                      - snapshot
+                      - time
+                      - trimBytes
+                      - volume
+                      - writeBytes
+                    type: object
+                  type: array
                 snapshot:
                   default: ""
                   description: The snapshot that was chosen, by its name in Cairn.

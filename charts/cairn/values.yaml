@@ -145,6 +145,8 @@ hooks:
 quotas:
   # Enforces the `classes` of StorageQuotas with a ValidatingAdmissionPolicy (docs/operations/quotas.md).
   enforceClasses: false
+  # Keeps users who have every right in a namespace from changing its StorageQuotas, and its VolumeCopies, which no quota limits.
+  protect: false
 
 usage:
   # Up to four label keys of PVCs, for `cairn usage --by label:KEY` (docs/operations/usage.md).
@@ -156,6 +158,11 @@ scheduling:
 
 # Clones and restores across namespaces (docs/kubernetes/branch.md). The operator may then create PVCs.
 branches:
+  enabled: false
+
+# Lets the administrators of a namespace roll back and undelete there (docs/operations/revert.md). The operator may then always edit
+# workloads, and create and delete PVCs and PersistentVolumes.
+undo:
   enabled: false
 
 # Standby copies in another cluster (docs/operations/copies.md). The backup pod may then create PersistentVolumes and PVCs.

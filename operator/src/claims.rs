@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use anyhow::Result;
-use cairn_api::claims::MIGRATION_PREFIX;
+use cairn_api::claims::{MIGRATION_PREFIX, is_carried_over};
 pub(crate) use cairn_api::labels::DRIVER;
 use cairn_api::labels::SLEEP_CHANGED;
 use jiff::Timestamp;
@@ -16,7 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::binding;
+use crate::objects::{MANAGER, Objects, name};
+use crate::{binding, field_managers};
 
 #[derive(Clone, Default)]
 pub(crate) struct Claim {
@@ -46,13 +47,30 @@ pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelec
 /// Creates an object, unless one has its name.
 pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api: &Api<K>, object: Value) -> Result<()> {
     match api
-        .create(&PostParams::default(), &serde_json::from_value(object)?)
+        .create(
+            &PostParams {
+                dry_run: false,
+                field_manager: Some(MANAGER.to_owned()),
+            },
+            &serde_json::from_value(object)?,
+        )
         .await
     {
         Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
         Err(kube::Error::Api(status)) => anyhow::bail!("{}", status.message),
         created => Ok(created.map(drop)?),
     }
+}
+
+/// Creates a PVC in such a way that a deployment tool can apply it later.
+pub(crate) async fn recreate(client: &Client, namespace: &str, claim: Value) -> Result<()> {
+    let own: String = name(&claim).to_owned();
+    create(
+        &Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace),
+        claim,
+    )
+    .await?;
+    Ok(field_managers::release(&Objects::claims(client, namespace), &own).await?)
 }
 
 /// When its volume last fell asleep or woke; long ago if never.
@@ -74,7 +92,7 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
     let source = spec.csi.as_ref()?;
     let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
     let mut annotations = claim.annotations().clone();
-    annotations.retain(|key, _| !key.contains("kubernetes.io/") && key != SLEEP_CHANGED);
+    annotations.retain(|key, _| is_carried_over(key));
     let objects: Value = json!([
         {
             "apiVersion": "v1",

@@ -45,12 +45,14 @@ mod error;
 mod failover;
 #[cfg(test)]
 mod fakes;
+mod field_managers;
 mod hash;
 mod health;
 mod hooks;
 mod leader;
 mod metrics;
 mod node;
+mod objects;
 mod owners;
 mod pki;
 mod pods;
@@ -60,6 +62,7 @@ mod revert;
 mod run;
 mod schedule;
 mod snapshot_api;
+mod undo;
 mod volume;
 
 use std::path::PathBuf;

@@ -1,17 +1,20 @@
 //! Gives the engines each namespace's `StorageQuota`, and reports its use. The engines enforce it, also without the operator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cairn_api::labels::DRIVER;
 use cairn_api::{control as api, quota};
 use cairn_client::{Engines, Failure, diagnosis};
 use kube::{Api, ResourceExt as _};
+use serde_json::Value;
 
 use crate::conditions::{Finding, State, conditions, news};
-use crate::context::{Context, RETRY_PAUSE, write_status};
+use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
+use crate::objects::{Objects, name};
 use crate::{engines, health, pool, volume};
 
 const MANAGER: &str = "cairn-operator";
@@ -79,6 +82,54 @@ fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
     all
 }
 
+/// The name and the pool of each of Cairn's classes that decides one, if a quota needs them.
+async fn class_pools(context: &Context, all: &[Arc<StorageQuota>]) -> Result<Option<Vec<[String; 2]>>, Error> {
+    if !context.args.quota_classes || all.iter().all(|own| own.spec.classes.is_none()) {
+        return Ok(None);
+    }
+    let mut pools: Vec<[String; 2]> = Vec::new();
+    for (kind, driver, default) in [
+        ("StorageClass", "provisioner", Some("default")),
+        ("VolumeAttributesClass", "driverName", None),
+    ] {
+        let classes: Vec<Value> = match Objects::new(&context.client, "storage.k8s.io", kind, None).list().await {
+            Err(Error::Kube(kube::Error::Api(status))) if status.code == 404 => continue,
+            listed => listed?,
+        };
+        let pool_of =
+            |class: &Value| Some([name(class), class["parameters"]["pool"].as_str().or(default)?].map(str::to_owned));
+        pools.extend(
+            classes
+                .iter()
+                .filter(|class| class[driver] == DRIVER)
+                .filter_map(pool_of),
+        );
+    }
+    Ok(Some(pools))
+}
+
+/// The pools that all of these allow.
+fn allowed_pools(specs: &[&StorageQuotaSpec], class_pools: Option<&[[String; 2]]>) -> Option<api::PoolNames> {
+    let of_classes = |names: &Vec<String>| {
+        Some(
+            class_pools?
+                .iter()
+                .filter(|[class, _]| names.contains(class))
+                .map(|[_, pool]| pool.clone())
+                .collect(),
+        )
+    };
+    let each = specs.iter().filter_map(|spec| {
+        spec.allowed_pools
+            .clone()
+            .or_else(|| of_classes(spec.classes.as_ref()?))
+    });
+    let common: BTreeSet<String> = each.map(BTreeSet::from_iter).reduce(|one, other| &one & &other)?;
+    Some(api::PoolNames {
+        names: common.into_iter().collect(),
+    })
+}
+
 async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>) -> Result<(), Failure> {
     if tenant.quota == quota {
         return Ok(());
@@ -139,13 +190,16 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
             .push(own);
     });
     let pools: Option<Vec<api::Pool>> = pools(&engines, all).await;
+    let classes: Option<Vec<[String; 2]>> = class_pools(context, all).await?;
     let mut result: Result<()> = Ok(());
     for (name, objects) in by_namespace {
         let tenant: api::Tenant = tenants.remove(&name).unwrap_or(api::Tenant {
             name,
             ..api::Tenant::default()
         });
-        let wanted: api::Quota = combined(&Vec::from_iter(objects.iter().map(|own| &own.spec)));
+        let specs: Vec<&StorageQuotaSpec> = objects.iter().map(|own| &own.spec).collect();
+        let mut wanted: api::Quota = combined(&specs);
+        wanted.allowed_pools = allowed_pools(&specs, classes.as_deref());
         let typo: Option<String> = pools
             .as_ref()
             .and_then(|pools| quota::unknown_pool(wanted.limits.keys(), pools));
@@ -213,6 +267,23 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn classes_confine_a_tenant_to_their_pools() {
+        let classes: [[String; 2]; 2] = [["slow", "hdd"], ["fast", "nvme"]].map(|own| own.map(str::to_owned));
+        let [free, slow, named]: [StorageQuotaSpec; 3] = [
+            "{}",
+            r#"{"classes": ["slow", "nfs"]}"#,
+            r#"{"classes": [], "allowedPools": ["nvme"]}"#,
+        ]
+        .map(|text| serde_json::from_str(text).unwrap());
+        let found = [[&free, &free], [&free, &slow], [&free, &named], [&slow, &named]]
+            .map(|specs| allowed_pools(&specs, Some(&classes)).map(|own| own.names.concat()));
+        assert_eq!(
+            found.each_ref().map(Option::as_deref),
+            [None, Some("hdd"), Some("nvme"), Some("")]
+        );
+    }
 
     #[test]
     fn of_several_quotas_the_lowest_limit_counts() {

@@ -367,12 +367,13 @@ pub enum Command {
     /// Bring deleted PVCs back from the bin, bound to their volumes
     #[command(after_help = "Examples:
   kubectl cairn undelete -n shop
-  kubectl cairn undelete -n shop data-db-0")]
+  kubectl cairn undelete -n shop data-db-0
+  kubectl cairn undelete -n shop --replace     after they were created again, empty")]
     Undelete(UndeleteClaimsArgs),
     /// Roll a workload back to its previous revision, together with its data
     ///
-    /// Its volumes need recovery points. The command shows the images and the data that will change, scales the
-    /// workload to zero, reverts both, and scales it up. To resume after an interruption, run it again.
+    /// Its volumes need recovery points. The command shows the images and the data that will change. The
+    /// operator scales the workload to zero, reverts both, and scales it up, even if the command is interrupted.
     #[command(after_help = "Examples:
   kubectl cairn undo statefulset/db -n shop
   kubectl cairn undo statefulset/db -n shop --to 2026-03-01T11:59Z     only the data")]

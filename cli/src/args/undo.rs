@@ -80,7 +80,7 @@ pub struct RevertArgs {
 /// Arguments of `cairn undelete`.
 #[derive(Args, Debug, Clone)]
 pub struct UndeleteClaimsArgs {
-    /// The PVCs [default: all of the namespace that are in the bin]
+    /// The PVCs [default: all of the namespace that are Terminating or in the bin]
     #[arg(value_name = "CLAIM")]
     pub claims: Vec<String>,
     /// Their namespace; it is created if it is gone
@@ -89,6 +89,15 @@ pub struct UndeleteClaimsArgs {
     /// Only what was deleted within this time
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub since: Option<Duration>,
+    /// Only what was deleted before this time, such as 2026-03-01T11:59Z or '15m ago'
+    #[arg(long, value_name = "TIME")]
+    pub before: Option<String>,
+    /// Delete newer PVCs of the same names and their pods, and move their volumes to the bin
+    #[arg(long)]
+    pub replace: bool,
+    /// Do not ask before deleting PVCs and pods
+    #[arg(long)]
+    pub yes: bool,
     /// The volume to use for a PVC that was deleted more than once; may be repeated
     #[arg(long = "volume", value_name = "VOLUME")]
     pub volumes: Vec<String>,
@@ -108,7 +117,10 @@ pub struct UndoArgs {
     /// Its namespace [default: that of kubectl's context]
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Revert only the data, to this time or snapshot
+    /// The revision to go back to, with its data; --dry-run lists them
+    #[arg(long, value_name = "NUMBER|NAME", conflicts_with = "force")]
+    pub to_revision: Option<String>,
+    /// Revert the data to this time or snapshot; without --to-revision, the pod template stays
     #[arg(long, value_name = "SNAPSHOT|TIME")]
     pub to: Option<String>,
     /// Show what would change; changes nothing

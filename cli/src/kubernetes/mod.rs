@@ -5,6 +5,7 @@ pub(crate) mod claims;
 pub(crate) mod kubectl;
 pub(crate) mod migrate;
 pub mod plugin;
+mod request;
 pub(crate) mod undelete;
 pub(crate) mod undo;
 mod wait;

@@ -19,9 +19,12 @@ pub struct BinEntryView {
     pub snapshot: Option<String>,
     /// Its size.
     pub size_bytes: u64,
+    /// What its content takes, if that was measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
     /// When it was deleted.
     pub deleted_unix_s: u64,
-    /// When it expires.
+    /// When it expires; 0 for the volume of a deleted PVC that has not reached the bin.
     pub until_unix_s: u64,
     /// NAMESPACE/NAME of its last PVC.
     pub claim: Option<String>,
@@ -40,6 +43,7 @@ impl BinEntryView {
             volume: entry.volume.clone(),
             snapshot: non_empty(&entry.snapshot),
             size_bytes: entry.size_bytes,
+            used_bytes: entry.allocated_bytes,
             deleted_unix_s: entry.deleted_unix_s,
             until_unix_s: entry.until_unix_s,
             claim: non_empty(&entry.claim),
@@ -92,24 +96,36 @@ impl View for BinView {
             )
             .join("\n");
         }
+        let width: usize = if self.entries.iter().any(|own| own.used_bytes.is_some()) {
+            8
+        } else {
+            6
+        };
         let row = |own: &BinEntryView| {
-            vec![
+            let cells: [String; 8] = [
                 own.name(),
                 own.id.to_string(),
                 size(Some(own.size_bytes)),
                 time_text(own.deleted_unix_s),
-                time_text(own.until_unix_s),
+                or_nothing((own.until_unix_s > 0).then(|| time_text(own.until_unix_s)).as_deref()),
                 printable(&or_nothing(own.claim.as_deref())),
-            ]
+                size(own.used_bytes),
+                printable(&or_nothing(
+                    own.claim_manifest.as_ref().and_then(|note| note["created"].as_str()),
+                )),
+            ];
+            cells[..width].to_vec()
         };
-        let columns: [Column; 6] = [
+        let columns: [Column; 8] = [
             Column::Words("NAME"),
             Column::Number("ID"),
             Column::Number("SIZE"),
             Column::Words("DELETED"),
             Column::Words("UNTIL"),
             Column::Words("CLAIM"),
+            Column::Number("USED"),
+            Column::Words("CREATED"),
         ];
-        layout(&columns, self.entries.iter().map(row).collect())
+        layout(&columns[..width], self.entries.iter().map(row).collect())
     }
 }

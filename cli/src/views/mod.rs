@@ -70,7 +70,7 @@ pub use problem::{AlertsView, ClusterStatusView, RunbookListView, StatusView};
 pub use rebuilds::{RebuildView, RebuildsView};
 pub use replacement::{CancelledReplacementView, ReplacementItemView, ReplacementView};
 pub(crate) use replica_state::ReplicaState;
-pub use revert::{PointListView, PointView, RevertView, RollbackView};
+pub use revert::{PointListView, PointView, RevertView, RevisionView, RollbackView};
 pub use salvage::SalvageView;
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};

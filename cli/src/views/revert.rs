@@ -131,6 +131,36 @@ pub struct RollbackView {
     pub images: [Vec<String>; 2],
     /// Each PVC, with its revert unless it stays as it is.
     pub claims: Vec<(String, Option<RevertView>)>,
+    /// What `--to-revision` can choose, the newest first.
+    pub revisions: Vec<RevisionView>,
+}
+
+/// A revision whose data is known.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct RevisionView {
+    /// As in `kubectl rollout history`.
+    pub number: u64,
+    /// What its pods are labelled with.
+    pub name: String,
+    /// Its images.
+    pub images: Vec<String>,
+    /// When it was last left.
+    pub time: String,
+}
+
+impl RollbackView {
+    pub(crate) fn choices(&self) -> String {
+        let row = |own: &RevisionView| {
+            [&own.number.to_string(), &own.name, &own.time, &own.images.join(", ")]
+                .map(|cell| printable(cell))
+                .into()
+        };
+        let columns: [Column; 4] = ["REVISION", "NAME", "DATA OF", "IMAGES"].map(Column::Words);
+        format!(
+            "--to-revision chooses among:\n{}",
+            layout(&columns, self.revisions.iter().map(row).collect())
+        )
+    }
 }
 
 impl View for RollbackView {
@@ -141,13 +171,25 @@ impl View for RollbackView {
             None => format!("{}: keeps {from}", self.workload),
         };
         for (claim, revert) in &self.claims {
-            text += &format!(
-                "\n  PVC {claim}: {}",
-                revert.as_ref().map_or_else(
-                    || "stays, as the new revision has not started on it".to_owned(),
-                    View::table
-                )
-            );
+            let change: String = match revert {
+                None => "stays, as the new revision has not started on it".to_owned(),
+                Some(own) if own.undo_snapshot.is_some() => format!("reverted to {}", own.time),
+                Some(own) => format!(
+                    "back to {} ({}), writes back {} and discards {}",
+                    own.time,
+                    own.to,
+                    ByteSize(own.write_bytes),
+                    ByteSize(own.trim_bytes)
+                ),
+            };
+            text += &format!("\n  PVC {}", printable(&format!("{claim}: {change}")));
+        }
+        if let Some(undo) = self
+            .claims
+            .iter()
+            .find_map(|(_, revert)| revert.as_ref()?.undo_snapshot.as_ref())
+        {
+            text += &format!("\nThe replaced data is in the snapshot {}.", printable(undo));
         }
         text
     }

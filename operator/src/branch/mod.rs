@@ -147,7 +147,7 @@ async fn step(
                 .await?;
 
             if api.get_opt(&volume.claim).await?.is_none() {
-                claims::create(&api, claim).await?;
+                claims::recreate(&context.client, &branch.namespace().unwrap_or_default(), claim).await?;
             }
         }
         status.created = true;

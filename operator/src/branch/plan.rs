@@ -184,8 +184,9 @@ fn entry(branch: &VolumeBranch, source: &str, handle: String, mut claim: Value) 
     let name: &str = branch.spec.claim_name.as_deref().unwrap_or(source);
     let [mut labels, mut annotations]: [Map<String, Value>; 2] =
         ["labels", "annotations"].map(|key| claim["metadata"][key].as_object().cloned().unwrap_or_default());
-    labels.retain(|key, _| !key.contains("fluxcd.io/") && !key.contains("argoproj.io/"));
-    annotations.retain(|key, _| key.starts_with("cairn.storage/") || key.contains("helm.sh/"));
+    for marks in [&mut labels, &mut annotations] {
+        marks.retain(|key, _| !key.contains("fluxcd.io/") && !key.contains("argoproj.io/"));
+    }
     annotations
         .entry("meta.helm.sh/release-namespace")
         .and_modify(|own| *own = json!(branch.namespace()));

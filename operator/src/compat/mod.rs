@@ -22,3 +22,8 @@ pub(crate) fn unless_upgrading(result: Result<(), Failure>) -> Result<(), Failur
         result => result,
     }
 }
+
+/// Whether an engine knows neither `AdmitReverts` nor `UndeleteVolumes`. Until abdf5d7.
+pub(crate) fn lacks_group_undo(failure: &Failure) -> bool {
+    lacks_health(failure)
+}

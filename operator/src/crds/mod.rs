@@ -16,9 +16,12 @@ mod engine;
 mod kind;
 mod node;
 mod pool;
+mod progress;
 mod quota;
 mod revert;
+mod rollback;
 mod schedule;
+mod undelete;
 mod volume;
 
 use std::path::PathBuf;
@@ -43,11 +46,16 @@ pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, St
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
 pub(crate) use pool::{ClaimedDevice, DeviceSelector, PoolDirectory, StoragePool, StoragePoolStatus};
+pub(crate) use progress::{Cause, ClaimRevert, Phase, Progress};
 pub(crate) use quota::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 pub(crate) use revert::{VolumeRevert, VolumeRevertStatus};
+pub(crate) use rollback::{
+    RevisionChoice, RollbackPlan, WorkloadKind, WorkloadRollback, WorkloadRollbackSpec, WorkloadRollbackStatus,
+};
 #[cfg(test)]
 pub(crate) use schedule::SnapshotScheduleSpec;
 pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
+pub(crate) use undelete::{DeletedVolume, Deletions, VolumeUndelete, VolumeUndeleteSpec, VolumeUndeleteStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
@@ -71,6 +79,8 @@ pub(crate) fn kinds() -> Vec<Kind> {
         Kind::of::<VolumeGrant>("volumegrants.yaml"),
         Kind::of::<VolumeRevert>("volumereverts.yaml"),
         Kind::of::<Volume>("volumes.yaml"),
+        Kind::of::<VolumeUndelete>("volumeundeletes.yaml"),
+        Kind::of::<WorkloadRollback>("workloadrollbacks.yaml"),
     ]
 }
 

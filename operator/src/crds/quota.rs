@@ -71,9 +71,14 @@ pub(crate) struct StorageQuotaSpec {
     /// The bandwidth limit of volumes without their own, per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) default_bandwidth: Option<Size>,
-    /// The StorageClasses that new PVCs may name. It needs the Helm value quotas.enforceClasses.
+    /// The StorageClasses and VolumeAttributesClasses that PVCs may name. Volumes are confined to their pools.
+    /// It needs the Helm value quotas.enforceClasses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) classes: Option<Vec<String>>,
+    /// The only pools that volumes may be created in or moved to, also inline ones. The default is the pools of `classes`, or all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    pub(crate) allowed_pools: Option<Vec<String>>,
 }
 
 /// What the namespace uses.

@@ -4,6 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
+use super::progress::{ClaimRevert, Progress};
+
 /// The PVC, and exactly one of time, volumeSnapshot and snapshot.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
@@ -55,6 +57,15 @@ pub(crate) struct VolumeRevertSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub(crate) snapshot: Option<String>,
+    /// More PVCs, of which all are reverted or none. They need snapshots of the same name, as a group snapshot gives them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 253)))]
+    pub(crate) other_claims: Vec<String>,
+    /// Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims,
+    /// and otherwise to keep them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 3650))]
+    pub(crate) keep_days: Option<u16>,
 }
 
 /// How far the revert is.
@@ -76,4 +87,10 @@ pub(crate) struct VolumeRevertStatus {
     /// The snapshot of the content before the revert. Another VolumeRevert to it undoes this one.
     #[serde(default)]
     pub(crate) undo_snapshot: String,
+    /// With otherClaims or keepDays: how far it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) progress: Option<Progress>,
+    /// With otherClaims or keepDays: each PVC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reverts: Vec<ClaimRevert>,
 }

@@ -3,6 +3,7 @@
 //! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an operator that is killed
 //! before it writes the status does not revert twice. A request expires, so that a forgotten one does not strike at a later restart of a pod.
 
+mod several;
 mod target;
 
 use std::sync::Arc;
@@ -18,18 +19,15 @@ use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::Action;
 
+use self::several::{FAILED, REVERTED, REVERTING};
 use crate::conditions::{Finding, State, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
+use crate::undo::request::{self, RESTORED};
 use crate::{decoding, engines, health, pods};
 
 const MANAGER: &str = "cairn-operator-revert";
 const WAIT_S_MAX: i64 = 3600;
-const REVERTING: &str = "Reverting";
-const REVERTED: &str = "Reverted";
-const FAILED: &str = "RevertFailed";
-/// Velero's label on what it restores, which it does without the status.
-const RESTORED: &str = "velero.io/restore-name";
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -49,6 +47,9 @@ fn waiting(why: String) -> Finding {
 }
 
 async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
+    if !cached.spec.other_claims.is_empty() || cached.spec.keep_days.is_some() {
+        return request::reconcile(cached, context).await;
+    }
     let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
     // The cache may lack the last status.
     let Some(object) = decoding::get(&reverts, &cached.name_any())
@@ -143,13 +144,7 @@ async fn choose(
     volume: &str,
 ) -> Result<RevertPlan, Error> {
     let time: Option<Timestamp> = object.spec.time.as_ref().map(|time| time.0);
-    let to: String = match (&object.spec.volume_snapshot, time) {
-        (Some(name), _) => {
-            target::snapshot(&context.client, &object.namespace().unwrap_or_default(), name, volume).await?
-        }
-        (None, Some(time)) => time.to_string(),
-        (None, None) => object.spec.snapshot.clone().unwrap_or_default(),
-    };
+    let to: String = target::moment(&context.client, object, volume).await?;
     let plan: RevertPlan = revert::plan(
         engines,
         volume,

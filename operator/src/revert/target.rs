@@ -1,46 +1,41 @@
 //! Finds the volume and the snapshot that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
 
 use cairn_client::{Failure, Kind};
-use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kube::api::DynamicObject;
 use kube::{Client, ResourceExt};
 
 use crate::binding;
 use crate::context::Error;
 use crate::crds::VolumeRevert;
+use crate::undo::reverts;
 
 fn missing(what: String) -> Error {
     Failure::new(Kind::NotFound, what, "").into()
 }
 
-/// The PVC's volume. The status may only confirm it, since a tenant may be able to write any volume's name there.
+/// The PVC's volume, which the status may only confirm.
 pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<String, Error> {
-    let unbound = || {
-        missing(format!(
-            "there is no PVC '{}' that is bound to a Cairn volume",
-            revert.spec.claim
-        ))
-    };
-    let namespace: String = revert.namespace().unwrap_or_default();
-    let spec: PersistentVolumeSpec = binding::volume_of_claim(client, &namespace, &revert.spec.claim)
-        .await?
-        .ok_or_else(unbound)?;
-    let source = spec.csi.ok_or_else(unbound)?;
-    if source.read_only == Some(true) || spec.access_modes.iter().flatten().all(|mode| mode == "ReadOnlyMany") {
-        return Err(missing(format!("PVC '{}' is read-only", revert.spec.claim)));
-    }
     let recorded: &str = revert.status.as_ref().map_or("", |status| &status.volume);
-    if !["", &source.volume_handle].contains(&recorded) {
-        return Err(missing(format!(
-            "PVC '{}' has another volume now, which was not reverted",
-            revert.spec.claim
-        )));
+    reverts::volume_of(
+        client,
+        &revert.namespace().unwrap_or_default(),
+        &revert.spec.claim,
+        recorded,
+    )
+    .await
+}
+
+/// The time, or Cairn's name of the snapshot.
+pub(super) async fn moment(client: &Client, revert: &VolumeRevert, volume: &str) -> Result<String, Error> {
+    match (&revert.spec.volume_snapshot, &revert.spec.time) {
+        (Some(name), _) => snapshot(client, &revert.namespace().unwrap_or_default(), name, volume).await,
+        (None, Some(time)) => Ok(time.0.to_string()),
+        (None, None) => Ok(revert.spec.snapshot.clone().unwrap_or_default()),
     }
-    Ok(source.volume_handle)
 }
 
 /// Cairn's name of a VolumeSnapshot of this volume.
-pub(super) async fn snapshot(client: &Client, namespace: &str, name: &str, volume: &str) -> Result<String, Error> {
+async fn snapshot(client: &Client, namespace: &str, name: &str, volume: &str) -> Result<String, Error> {
     let unknown = || {
         missing(format!(
             "there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup"

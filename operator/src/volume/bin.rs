@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::claims::MIGRATION_PREFIX;
+use cairn_api::claims::{MIGRATION_PREFIX, is_carried_over};
 use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest, Volume};
 use cairn_api::labels::ORPHANED;
 use cairn_api::limits::CLAIM_BYTES_MAX;
@@ -18,7 +18,31 @@ use crate::context::Context;
 use crate::health::HealthReport;
 use crate::pool::bytes;
 
-/// As `kubectl cairn undelete` reads it. What does not fit is left out, the least important first.
+fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
+    claim.name_any().starts_with(MIGRATION_PREFIX) || claim.owner_references().iter().any(|owner| owner.kind == "Pod")
+}
+
+/// A note as text. What does not fit is left out: annotations before labels, and the longest first.
+pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
+    for part in ["annotations", "labels", "namespaceLabels"] {
+        let mut excess: usize = json!(note).to_string().len().saturating_sub(CLAIM_BYTES_MAX);
+        let Some(Value::Object(entries)) = note.get_mut(part) else {
+            continue;
+        };
+        let mut lengths: Vec<(usize, String)> = entries
+            .iter()
+            .map(|(key, value)| (key.len() + value.to_string().len(), key.clone()))
+            .collect();
+        lengths.sort_unstable();
+        while let Some((length, key)) = lengths.pop().filter(|_| excess > 0) {
+            entries.remove(&key);
+            excess = excess.saturating_sub(length);
+        }
+    }
+    Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
+}
+
+/// As an undeletion and a copy read it.
 fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace: &Namespace) -> Option<String> {
     let mut spec: PersistentVolumeSpec = PersistentVolumeSpec {
         capacity: None,
@@ -32,8 +56,8 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
             .filter(|(key, _)| !key.contains("kubernetes.io/"))
             .collect()
     };
-    let is_temporary: bool = claim.name_any().starts_with(MIGRATION_PREFIX)
-        || claim.owner_references().iter().any(|owner| owner.kind == "Pod");
+    let mut annotations: BTreeMap<String, String> = claim.annotations().clone();
+    annotations.retain(|key, _| is_carried_over(key));
     let requested = claim
         .spec
         .as_ref()?
@@ -53,18 +77,13 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
         .and_then(bytes_of);
     let mut note: Map<String, Value> = serde_json::from_value(json!({
         "spec": spec, "fsType": source.fs_type, "attributes": source.volume_attributes.as_ref().map(own),
-        "request": requested.filter(|size| bytes_of(size) <= capacity), "temporary": is_temporary.then_some(true),
-        "labels": claim.labels(), "annotations": own(claim.annotations()),
+        "request": requested.filter(|size| bytes_of(size) <= capacity), "temporary": is_temporary(claim).then_some(true),
+        "labels": claim.labels(), "annotations": annotations, "created": claim.creation_timestamp(),
         "namespaceUid": namespace.uid(), "namespaceLabels": namespace.labels(),
     }))
     .ok()?;
     note.retain(|_, value| !value.is_null() && *value != json!({}));
-    ["", "annotations", "labels", "namespaceLabels"]
-        .into_iter()
-        .find_map(|dropped| {
-            note.remove(dropped);
-            Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
-        })
+    fitted(note)
 }
 
 /// Failures are retried with the next pass. Engines of an earlier release have no bin.
@@ -83,6 +102,7 @@ pub(super) async fn look(context: &Context, health_report: &HealthReport, claims
         let request: ProtectVolumeRequest = ProtectVolumeRequest {
             name,
             claim_manifest: wanted,
+            temporary: claims.bound(volume).map(|(_, claim)| is_temporary(claim)),
             ..ProtectVolumeRequest::default()
         };
         health_report
@@ -119,6 +139,15 @@ mod tests {
 
     use super::*;
     use crate::fakes;
+
+    #[test]
+    fn one_long_annotation_does_not_displace_the_others() {
+        let note: Value = json!({"annotations": {"cnpg.io/nodeSerial": "1", "dump": "x".repeat(CLAIM_BYTES_MAX)}});
+        assert_eq!(
+            fitted(from_value(note).unwrap()).unwrap(),
+            r#"{"annotations":{"cnpg.io/nodeSerial":"1"}}"#
+        );
+    }
 
     #[test]
     fn a_note_has_the_namespaces_uid_even_if_its_labels_do_not_fit() {

@@ -12,11 +12,11 @@
 //! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
 //! | [`status`] | computes a `Volume`'s status |
 
-mod bin;
+pub(crate) mod bin;
 mod claims;
 mod growth;
 mod iscsi;
-mod rollout;
+pub(crate) mod rollout;
 mod spec;
 mod status;
 mod tenancy;

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::control::{GetVolumeRequest, ProtectVolumeRequest, RevisionChange, UpdateVolumeRequest, Volume};
 use cairn_api::history::{Point, Rollout};
 use cairn_api::labels::ROLLOUT;
 use cairn_client::Engines;
@@ -17,7 +17,7 @@ use crate::health::HealthReport;
 use crate::pods;
 
 /// Of the pods of StatefulSets, and of Deployments.
-const REVISION_LABELS: [&str; 2] = ["controller-revision-hash", "pod-template-hash"];
+pub(crate) const REVISION_LABELS: [&str; 2] = ["controller-revision-hash", "pod-template-hash"];
 
 /// A Job that starts so shortly before a revision may be its migration, as with Helm's hooks.
 const HOOK_S: u64 = 3600;
@@ -29,8 +29,40 @@ fn revision_of(pod: &Pod) -> Option<String> {
         .cloned()
 }
 
+pub(crate) fn known(volume: &Volume) -> Rollout {
+    volume
+        .labels
+        .get(ROLLOUT)
+        .and_then(|label| Rollout::of_label(label))
+        .unwrap_or_default()
+}
+
+/// Whether every pod that has started on the volume was considered.
+pub(crate) fn is_noted(volume: &Volume) -> bool {
+    let (seen, mut statuses) = (
+        known(volume).seen.get(),
+        volume.replicas.iter().filter_map(|replica| replica.status.as_ref()),
+    );
+    (!volume.recovery_points || volume.labels.contains_key(ROLLOUT))
+        && statuses.all(|status| status.latest_start_point <= seen)
+}
+
+fn last_change(rollout: &Rollout) -> RevisionChange {
+    RevisionChange {
+        point: rollout.point.get(),
+        from: rollout.previous.clone(),
+        to: rollout.revision.clone(),
+        after_job: false,
+    }
+}
+
+/// The last change, if it was noted while an engine of an earlier release kept no list of them.
+pub(crate) fn unrecorded(volume: &Volume, known: &Rollout) -> Option<RevisionChange> {
+    (known.point.get() > volume.revision_changes.last().map_or(0, |own| own.point)).then(|| last_change(known))
+}
+
 /// Takes the next point before a pod into account.
-fn advance(mut rollout: Rollout, point: Point, pods: &[Pod]) -> Rollout {
+fn advance(mut rollout: Rollout, point: Point, pods: &[Pod], changes: &mut Vec<RevisionChange>) -> Rollout {
     let pod: Option<&Pod> = pods
         .iter()
         .find(|pod| pod.uid().is_some_and(|uid| Point::tag_of(&uid) == point.tag));
@@ -39,7 +71,12 @@ fn advance(mut rollout: Rollout, point: Point, pods: &[Pod]) -> Rollout {
         Some(revision) if revision == rollout.revision => {}
         Some(revision) => {
             (rollout.point, rollout.previous) = (point.id(), std::mem::replace(&mut rollout.revision, revision));
-            if std::mem::take(&mut rollout.job_unix_s) + HOOK_S > point.unix_s {
+            let after_job: bool = std::mem::take(&mut rollout.job_unix_s) + HOOK_S > point.unix_s;
+            changes.push(RevisionChange {
+                after_job,
+                ..last_change(&rollout)
+            });
+            if after_job {
                 rollout.previous.clear();
             }
         }
@@ -56,21 +93,10 @@ pub(super) async fn note(
     volume: &Volume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), Error> {
-    let known: Rollout = volume
-        .labels
-        .get(ROLLOUT)
-        .and_then(|label| Rollout::of_label(label))
-        .unwrap_or_default();
-    let is_first: bool = volume.recovery_points && !volume.labels.contains_key(ROLLOUT);
-    if !is_first
-        && volume
-            .replicas
-            .iter()
-            .filter_map(|replica| replica.status.as_ref())
-            .all(|status| status.latest_start_point <= known.seen.get())
-    {
+    if is_noted(volume) {
         return Ok(());
     }
+    let known: Rollout = known(volume);
     let (engines, request): (Engines, GetVolumeRequest) = (
         health_report.engines(context),
         GetVolumeRequest {
@@ -94,7 +120,12 @@ pub(super) async fn note(
         .iter()
         .filter_map(|own| Point::named(&own.name))
         .filter(|point| point.tag != 0 && point.id() > known.seen);
-    let mut rollout: Rollout = new.fold(known.clone(), |rollout, point| advance(rollout, point, &pods));
+    let mut changes: Vec<RevisionChange> = unrecorded(volume, &known).into_iter().collect();
+    let mut rollout: Rollout = new.fold(known.clone(), |rollout, point| {
+        advance(rollout, point, &pods, &mut changes)
+    });
+    // Before the label, which marks these points as seen.
+    record(&engines.renewed(), volume, changes).await?;
     if rollout == Rollout::default() {
         // Points were switched on under a running pod.
         let is_running = |pod: &&Pod| {
@@ -118,6 +149,22 @@ pub(super) async fn note(
     Ok(())
 }
 
+async fn record(engines: &Engines, volume: &Volume, revision_changes: Vec<RevisionChange>) -> Result<(), Error> {
+    if !revision_changes.is_empty() {
+        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+            name: volume.name.clone(),
+            revision_changes,
+            ..Default::default()
+        };
+        engines
+            .call_once("its revisions were not noted", async |client| {
+                client.protect_volume(request.clone()).await
+            })
+            .await?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -134,7 +181,9 @@ mod tests {
                 unix_s,
                 tag: Point::tag_of(uid),
             });
-            let rollout: Rollout = points.fold(Rollout::default(), |rollout, point| advance(rollout, point, &pods));
+            let rollout: Rollout = points.fold(Rollout::default(), |rollout, point| {
+                advance(rollout, point, &pods, &mut Vec::new())
+            });
             (rollout.previous, Point::of(rollout.point).unwrap().unix_s)
         };
         assert_eq!(after(&["a", "b", "job", "c"]), ("1".to_owned(), 9001));

@@ -34,6 +34,13 @@ spec:
             spec:
               description: The limits. What is absent is not limited, and sizes are like 500Gi.
               properties:
+                allowedPools:
+                  description: The only pools that volumes may be created in or moved to, also inline ones. The default is the pools of `classes`, or all.
+                  items:
+                    type: string
+                  maxItems: 64
+                  nullable: true
+                  type: array
                 backupSpace:
                   description: Space in backup targets.
                   maxLength: 20
@@ -53,7 +60,7 @@ spec:
                   pattern: ^([0-9]{1,18}|[0-9]{1,6}([KMGT]i|[kMGT]))$
                   type: string
                 classes:
-                  description: The StorageClasses that new PVCs may name. It needs the Helm value quotas.enforceClasses.
+                  description: The StorageClasses and VolumeAttributesClasses that PVCs may name. Volumes are confined to their pools. It needs the Helm value quotas.enforceClasses.
                   items:
                     type: string
                   nullable: true

@@ -40,6 +40,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims, persistentvolumes]
     verbs: [get, create]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [patch]
   {{- end }}
   - apiGroups: [events.k8s.io]
     resources: [events]

@@ -71,6 +71,19 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  # What these requests need beyond their own objects is in the ClusterRole cairn-undo.
+  - apiGroups: [cairn.storage]
+    resources: [volumereverts, volumeundeletes, volumeundeletes/status, workloadrollbacks, workloadrollbacks/status]
+    verbs: [get, list, watch, patch]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterrolebindings]
+    resourceNames: [cairn-undo-temporary]
+    verbs: [get, delete]
+  {{- if (.Values.quotas).enforceClasses }}
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses, volumeattributesclasses]
+    verbs: [list]
+  {{- end }}
   {{- if (.Values.backups).enabled }}
   - apiGroups: [cairn.storage]
     resources: [backuptargets, backupschedules]

@@ -121,16 +121,7 @@ pub(super) fn temporary(claim: &Value, class: &str, args: &MigrateArgs) -> Value
 pub(super) fn successor(claim: &Value, temporary: &Value) -> Value {
     let old: &Value = &claim["metadata"];
     let mut annotations: Map<String, Value> = old["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.retain(|key, _| {
-        ![
-            "pv.kubernetes.io/",
-            "volume.kubernetes.io/",
-            "volume.beta.kubernetes.io/",
-            "kubectl.kubernetes.io/",
-        ]
-        .iter()
-        .any(|start| key.starts_with(start))
-    });
+    annotations.retain(|key, _| claims::is_carried_over(key));
     annotations.insert(ORIGIN.to_owned(), claim["spec"]["volumeName"].clone());
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": temporary["spec"],

@@ -2,12 +2,11 @@
 //! notice a failed node, which is just when users run commands.
 
 use std::io::Read as _;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::{CliError, Kind};
@@ -105,26 +104,5 @@ impl Pod {
         ]);
         command.args(self.user.iter().map(|user| format!("{ON_BEHALF_OF}={user}")));
         command
-    }
-
-    /// Runs a command there, and reads its JSON. Its remarks and errors go to the user.
-    pub(crate) fn json<T: DeserializeOwned>(&self, args: &[&str]) -> Result<T, CliError> {
-        let output: Output = self
-            .cairn(false)
-            .args(args)
-            .arg("--output=json")
-            .stdin(Stdio::null())
-            .stderr(Stdio::inherit())
-            .output()
-            .map_err(|error| cannot_run(&error))?;
-        let answer: Option<T> = serde_json::from_slice(&output.stdout)
-            .ok()
-            .filter(|_| output.status.success());
-        answer.ok_or_else(|| {
-            CliError::failed(
-                format!("`cairn {}` has failed in pod {}", args.join(" "), self.name),
-                "",
-            )
-        })
     }
 }

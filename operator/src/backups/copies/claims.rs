@@ -9,7 +9,7 @@ use kube::api::Api;
 use serde_json::{Value, json};
 
 use crate::backups::pod::{Pod, blocking};
-use crate::claims::{Claim, create, find};
+use crate::claims::{Claim, create, find, recreate};
 
 /// A PVC that was bound here once, and that somebody has deleted, is not created again.
 pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standby: bool) -> Result<()> {
@@ -48,7 +48,7 @@ pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standb
         object["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(pod.client.clone(), namespace);
         create(&Api::<PersistentVolume>::all(pod.client.clone()), object).await?;
-        create(&claims, claim).await?;
+        recreate(&pod.client, namespace, claim).await?;
         if claims
             .get(name)
             .await?

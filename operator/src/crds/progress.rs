@@ -1,0 +1,72 @@
+//! What the statuses of rollbacks, undeletions and reverts of several PVCs have in common.
+
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    #[default]
+    Planning,
+    Planned,
+    Stopping,
+    Reverting,
+    RestoringTemplate,
+    Starting,
+    Undeleting,
+    Binding,
+    TakingBack,
+    Restarting,
+    Succeeded,
+    Failed,
+}
+
+impl Phase {
+    pub(crate) const fn is_final(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed)
+    }
+}
+
+/// How far a request is.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Progress {
+    /// What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+    pub(crate) phase: Phase,
+    /// When the phase began, in Unix seconds.
+    pub(crate) since: u64,
+    /// Why it has failed, or is being taken back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<Cause>,
+}
+
+/// Why a request has failed.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Cause {
+    /// The exit code of `kubectl cairn` for it.
+    pub(crate) exit_code: u8,
+    /// What happened.
+    pub(crate) message: String,
+    /// What to do about it.
+    pub(crate) remedy: String,
+}
+
+/// The revert of one PVC.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ClaimRevert {
+    /// The PVC's name.
+    pub(crate) claim: String,
+    /// Its volume.
+    pub(crate) volume: String,
+    /// The snapshot or recovery point, by its name in Cairn; empty if the PVC stays as it is.
+    pub(crate) snapshot: String,
+    /// When that was taken.
+    pub(crate) time: String,
+    /// What is written back.
+    pub(crate) write_bytes: u64,
+    /// What is discarded.
+    pub(crate) trim_bytes: u64,
+}

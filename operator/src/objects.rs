@@ -1,0 +1,141 @@
+//! Reads and edits users' objects as JSON, so that fields which this release does not know are kept.
+
+use kube::Client;
+use kube::api::{
+    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
+    Preconditions,
+};
+use serde_json::{Value, json};
+
+use crate::error::Error;
+use crate::{binding, decoding};
+
+/// The field manager of these edits.
+pub(crate) const MANAGER: &str = "cairn";
+
+/// Empty for what is no string.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Empty for what is no array.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+pub(crate) fn uid(object: &Value) -> &str {
+    text(&object["metadata"]["uid"])
+}
+
+pub(crate) fn is_terminating(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// Whether a pod names a PVC.
+pub(crate) fn uses(pod: &Value, claim: &str) -> bool {
+    items(&pod["spec"]["volumes"])
+        .iter()
+        .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+}
+
+pub(crate) fn has_ended(pod: &Value) -> bool {
+    ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]))
+}
+
+/// The objects of one kind whose API version is v1.
+#[derive(Clone)]
+pub(crate) struct Objects {
+    api: Api<DynamicObject>,
+    is_dry_run: bool,
+}
+
+impl Objects {
+    pub(crate) fn new(client: &Client, group: &str, kind: &str, namespace: Option<&str>) -> Self {
+        let resource: ApiResource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
+        let api: Api<DynamicObject> = match namespace {
+            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+            None => Api::all_with(client.clone(), &resource),
+        };
+        Self { api, is_dry_run: false }
+    }
+
+    pub(crate) fn claims(client: &Client, namespace: &str) -> Self {
+        Self::new(client, "", "PersistentVolumeClaim", Some(namespace))
+    }
+
+    pub(crate) fn pods(client: &Client, namespace: &str) -> Self {
+        Self::new(client, "", "Pod", Some(namespace))
+    }
+
+    /// The API server admits its changes, and stores none.
+    pub(crate) fn dry_run(&self) -> Self {
+        Self {
+            is_dry_run: true,
+            ..self.clone()
+        }
+    }
+
+    /// `Null` if there is none.
+    pub(crate) async fn get(&self, name: &str) -> Result<Value, Error> {
+        Ok(json!(binding::get(&self.api, name).await?))
+    }
+
+    pub(crate) async fn list(&self) -> Result<Vec<Value>, Error> {
+        let all: Vec<DynamicObject> = decoding::list(&self.api, &ListParams::default()).await?;
+        Ok(all.iter().map(|own| json!(own)).collect())
+    }
+
+    /// Unless one has its name.
+    pub(crate) async fn create(&self, object: Value) -> Result<(), Error> {
+        match self.api.create(&self.post(), &serde_json::from_value(object)?).await {
+            Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
+            created => Ok(created.map(drop)?),
+        }
+    }
+
+    /// Fails if the object has changed since it was read.
+    pub(crate) async fn replace(&self, object: &Value) -> Result<Value, Error> {
+        let typed: DynamicObject = serde_json::from_value(object.clone())?;
+        Ok(json!(self.api.replace(name(object), &self.post(), &typed).await?))
+    }
+
+    /// A merge patch, which fails if the object has changed since it was read.
+    pub(crate) async fn patch(&self, object: &Value, mut patch: Value) -> Result<Value, Error> {
+        patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
+        let params: PatchParams = PatchParams {
+            dry_run: self.is_dry_run,
+            field_manager: Some(MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        Ok(json!(
+            self.api.patch(name(object), &params, &Patch::Merge(patch)).await?
+        ))
+    }
+
+    /// Never a later object of the same name.
+    pub(crate) async fn delete(&self, object: &Value) -> Result<(), Error> {
+        let this_one: Preconditions = Preconditions {
+            uid: Some(uid(object).to_owned()),
+            resource_version: None,
+        };
+        let params: DeleteParams = DeleteParams {
+            dry_run: self.is_dry_run,
+            ..DeleteParams::default()
+        };
+        match self.api.delete(name(object), &params.preconditions(this_one)).await {
+            Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+            deleted => Ok(deleted.map(drop)?),
+        }
+    }
+
+    fn post(&self) -> PostParams {
+        PostParams {
+            dry_run: self.is_dry_run,
+            field_manager: Some(MANAGER.to_owned()),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! A `VolumeRevert` with several PVCs, or whose snapshots expire.
+
+use std::collections::BTreeSet;
+
+use cairn_api::control::RevertStage;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use serde_json::Value;
+
+use super::target;
+use crate::context::Error;
+use crate::crds::{Phase, Progress, VolumeRevert, VolumeRevertStatus};
+use crate::objects::{Objects, name, uses};
+use crate::undo::request::{Pass, Request, Step, misplaced};
+use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
+
+pub(super) const REVERTING: &str = "Reverting";
+pub(super) const REVERTED: &str = "Reverted";
+pub(super) const FAILED: &str = "RevertFailed";
+
+impl Request for VolumeRevert {
+    type Status = VolumeRevertStatus;
+
+    fn status(&self) -> Self::Status {
+        self.status.clone().unwrap_or_default()
+    }
+
+    fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
+        (&mut status.progress, &mut status.conditions)
+    }
+
+    fn reason(phase: Phase) -> &'static str {
+        match phase {
+            Phase::Planning | Phase::Planned | Phase::Stopping => "Waiting",
+            Phase::Succeeded => REVERTED,
+            Phase::Failed => FAILED,
+            _ => REVERTING,
+        }
+    }
+
+    async fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> Result<Step, Error> {
+        if pass.phase == Phase::Planning {
+            return plan(self, pass, status).await;
+        }
+        let needs_all: bool = matches!(pass.phase, Phase::Planned | Phase::Stopping | Phase::Reverting);
+        let group: Group<'_> = Group::of(pass, &status.reverts, needs_all).await?;
+        let (waiting, next): (Option<String>, Phase) = match pass.phase {
+            Phase::Planned => (running_pod(pass, status).await?, Phase::Stopping),
+            Phase::Stopping => (group.reserve().await.map(|()| group.attached())?, Phase::Reverting),
+            Phase::Reverting => (group.revert().await?, Phase::Starting),
+            Phase::Starting => (
+                group.release(RevertStage::Reverted).await.map(|()| None)?,
+                Phase::Succeeded,
+            ),
+            Phase::TakingBack => (group.take_back().await?, Phase::Restarting),
+            Phase::Restarting => (
+                group.release(RevertStage::Prepared).await.map(|()| None)?,
+                Phase::Failed,
+            ),
+            other => return Err(misplaced(other)),
+        };
+        if next == Phase::Succeeded {
+            [status.undo_snapshot, _] = snapshot_names(&pass.uid);
+        }
+        Ok(waiting.map_or(Step::Next(next), Step::Wait))
+    }
+}
+
+async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertStatus) -> Result<Step, Error> {
+    status.volume = target::volume(pass.client, object).await?;
+    let to: String = target::moment(pass.client, object, &status.volume).await?;
+    let mut members: Vec<Member> = Vec::new();
+    for claim in BTreeSet::from_iter(object.spec.other_claims.iter().chain([&object.spec.claim])) {
+        members.push(Member::find(pass, claim, "", &to).await?);
+    }
+    let group: Group<'_> = Group { pass, members };
+    status.reverts = group.plan().await?;
+    group.keep(object.spec.keep_days.unwrap_or(KEEP_DAYS)).await?;
+    Ok(Step::Next(Phase::Planned))
+}
+
+async fn running_pod(pass: &Pass<'_>, status: &VolumeRevertStatus) -> Result<Option<String>, Error> {
+    let pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
+    let is_user =
+        |pod: &&Value| pod["status"]["phase"] == "Running" && status.reverts.iter().any(|own| uses(pod, &own.claim));
+    Ok(pods
+        .iter()
+        .find(is_user)
+        .map(|pod| format!("pod {} uses a PVC: stop its workload", name(pod))))
+}

@@ -1,0 +1,27 @@
+//! Crash points for fault injection, in debug builds only.
+//!
+//! The process replaces itself with a new one, and so loses its memory and connections as if it were killed. The kubelet would wait
+//! for minutes before it restarted a container that often.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+/// If it is set, the process ends at each point that it does not list yet.
+const PASSED: &str = "CAIRN_OPERATOR_CRASHES";
+
+/// Follows a change that no status records yet.
+pub(super) fn point(request: &str, place: &str) {
+    let word: String = format!("[{request} {place}]");
+    if cfg!(debug_assertions)
+        && let (Ok(passed), Ok(program)) = (std::env::var(PASSED), std::env::current_exe())
+        && !passed.contains(&word)
+    {
+        tracing::error!(place, "ending here, as a test has asked");
+        let error: std::io::Error = Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .env(PASSED, passed + &word)
+            .exec();
+        tracing::error!(%error, "cannot start again");
+        std::process::abort();
+    }
+}

@@ -1,0 +1,122 @@
+//! Deletes the snapshots that reverts leave, which count against a quota and which no tenant can delete otherwise.
+//!
+//! Each volume's own records name them, so a forged status deletes nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_api::control::{RevertRecord, RevertStage, Volume};
+use cairn_client::Failure;
+use kube::ResourceExt;
+
+use super::request::all;
+use super::reverts::{delete_snapshots, record, snapshot_names};
+use crate::context::{Context, Error};
+use crate::crds::{VolumeRevert, WorkloadRollback};
+use crate::engines;
+use crate::health::{self, HealthReport};
+
+const PAUSE: Duration = Duration::from_secs(20);
+
+pub(super) async fn run(context: &Context) {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        if let Err(error) = look(context).await {
+            tracing::debug!(%error, "cannot expire the snapshots of reverts; retrying");
+        }
+    }
+}
+
+/// The snapshots that go with a record; `None` while it stays.
+fn due(own: &RevertRecord, is_requested: bool, now: u64) -> Option<Vec<String>> {
+    let has_expired: bool = (1..=now).contains(&own.expires_unix_s);
+    match own.stage() {
+        // Somebody has removed the finalizer, and needs the snapshots to finish by hand.
+        RevertStage::Reserved => (!is_requested).then(Vec::new),
+        // The kept point is needed for another attempt.
+        RevertStage::Prepared if !has_expired && !own.kept.is_empty() => None,
+        _ if is_requested && !has_expired => None,
+        _ => Some(
+            snapshot_names(&own.uid)
+                .into_iter()
+                .chain([own.kept.clone()])
+                .filter(|name| !name.is_empty())
+                .collect(),
+        ),
+    }
+}
+
+async fn look(context: &Context) -> Result<(), Error> {
+    let report: HealthReport = health::ask(context, &engines::pods(context)).await?;
+    let mut volumes: Vec<Volume> = report.watched_volumes(context).await?;
+    volumes.retain(|volume| !volume.reverts.is_empty());
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    // After the volumes: a request is there before its records are.
+    let mut requests: BTreeSet<String> = BTreeSet::new();
+    requests.extend(
+        all::<WorkloadRollback>(&context.client)
+            .await?
+            .iter()
+            .filter_map(ResourceExt::uid),
+    );
+    requests.extend(
+        all::<VolumeRevert>(&context.client)
+            .await?
+            .iter()
+            .filter_map(ResourceExt::uid),
+    );
+    let mut result: Result<(), Failure> = Ok(());
+    for volume in &volumes {
+        // A running revert may need the snapshots of the others.
+        for own in volume.reservation().map_or(&volume.reverts[..], std::slice::from_ref) {
+            let Some(names) = due(own, requests.contains(&own.uid), cairn_backup::now_unix_s()) else {
+                continue;
+            };
+            tracing::info!(volume = volume.name, own.request, snapshots = ?names, "ending the record of a revert");
+            let ended: RevertRecord = RevertRecord {
+                uid: own.uid.clone(),
+                ..RevertRecord::default()
+            };
+            result = result.and(
+                match delete_snapshots(&report.engines(context), &volume.name, names).await {
+                    Ok(()) => record(&report.engines(context), &volume.name, ended).await,
+                    failed => failed,
+                },
+            );
+        }
+    }
+    Ok(result?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_of_an_aborted_revert_outlives_its_request() {
+        use RevertStage::{Prepared, Reserved, Reverted};
+        for (stage, is_requested, now, deleted) in [
+            (Reverted, true, 9, None),
+            (Reverted, true, 10, Some(3)),
+            (Reverted, false, 9, Some(3)),
+            (Prepared, false, 9, None),
+            (Prepared, true, 10, Some(3)),
+            (Reserved, true, 10, None),
+            (Reserved, false, 10, Some(0)),
+        ] {
+            let own: RevertRecord = RevertRecord {
+                stage: stage.into(),
+                kept: "point-1".to_owned(),
+                expires_unix_s: 10,
+                ..RevertRecord::default()
+            };
+            assert_eq!(
+                due(&own, is_requested, now).map(|names| names.len()),
+                deleted,
+                "{stage:?} {is_requested} {now}"
+            );
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Carries out rollbacks, undeletions and reverts of several PVCs (RFC 0019).
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`request`] | takes a request through its phases |
+//! | [`reverts`] | reverts all of some volumes, or none |
+//! | [`rollback`] | `WorkloadRollback` |
+//! | [`undelete`] | `VolumeUndelete` |
+//! | [`expiry`] | deletes the snapshots that reverts leave |
+//! | [`crash`] | ends the process after each change, for tests |
+
+mod crash;
+mod expiry;
+pub(crate) mod request;
+pub(crate) mod reverts;
+mod rollback;
+mod undelete;
+
+use std::sync::Arc;
+
+use crate::context::Context;
+use crate::crds::{VolumeUndelete, WorkloadRollback};
+
+/// Runs until it is dropped.
+pub(crate) async fn run(context: Arc<Context>) {
+    tokio::join!(
+        crate::decoding::control(
+            context.watching.clone(),
+            context.clone(),
+            request::reconcile::<WorkloadRollback>
+        ),
+        crate::decoding::control(
+            context.watching.clone(),
+            context.clone(),
+            request::reconcile::<VolumeUndelete>
+        ),
+        expiry::run(&context),
+    );
+}

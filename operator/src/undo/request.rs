@@ -1,0 +1,326 @@
+//! Takes a request through its phases.
+//!
+//! Each pass reads the request afresh, does the work of its phase, and then records the next one. So all work must be repeatable. A
+//! finalizer turns the deletion of an unfinished request into an abort. One pass runs at a time for each namespace, which keeps its
+//! requests from meeting, and from crowding out those of others.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
+
+use cairn_backup::now_unix_s;
+use cairn_client::{Engines, Failure, Kind, exit_code};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::runtime::controller::Action;
+use kube::{Client, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::crash;
+use crate::conditions::{Finding, State, conditions, news};
+use crate::context::{Context, Error};
+use crate::crds::{Cause, Phase, Progress, VolumeUndelete, WorkloadRollback};
+use crate::objects::Objects;
+use crate::{decoding, engines, health};
+
+const MANAGER: &str = "cairn-operator-undo";
+const FINALIZER: &str = "cairn.storage/undo";
+/// Velero's label on what it restores, which it does without the status.
+pub(crate) const RESTORED: &str = "velero.io/restore-name";
+/// The ClusterRoleBinding by which an administrator's plugin lends the permissions that the chart has not granted.
+const LOAN: &str = "cairn-undo-temporary";
+/// A forgotten request must not strike later.
+const CONFIRMATION_S: u64 = 3600;
+const WAIT_S_MAX: u64 = 600;
+/// A new binding takes a moment to reach every API server.
+const FORBIDDEN_S_MAX: u64 = 5;
+
+/// The result of a phase's work.
+pub(crate) enum Step {
+    Next(Phase),
+    /// With the reason.
+    Wait(String),
+}
+
+pub(crate) fn refusal(kind: Kind, what: impl Into<String>, remedy: impl Into<String>) -> Error {
+    Failure::new(kind, what, remedy).into()
+}
+
+/// What a phase's work needs.
+pub(crate) struct Pass<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) client: &'a Client,
+    pub(crate) phase: Phase,
+    /// The namespace of the PVCs.
+    pub(crate) namespace: String,
+    pub(crate) uid: String,
+    /// KIND/NAMESPACE/NAME of the request.
+    pub(crate) title: String,
+    engines: tokio::sync::OnceCell<Engines>,
+}
+
+impl Pass<'_> {
+    /// For one call from now.
+    pub(crate) async fn engines(&self) -> Result<Engines, Failure> {
+        let find = async {
+            Ok::<Engines, Failure>(
+                health::ask(self.context, &engines::pods(self.context))
+                    .await?
+                    .engines(self.context),
+            )
+        };
+        Ok(self.engines.get_or_try_init(|| find).await?.renewed())
+    }
+
+    /// Marks a change after which a test ends the operator.
+    pub(super) fn changed(&self, what: &str, subject: &str) {
+        crash::point(&self.uid, &format!("{:?}: {what} {subject}", self.phase));
+    }
+}
+
+/// A resource that is carried out once.
+pub(crate) trait Request:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+{
+    type Status: Clone + PartialEq + Serialize + Send + Sync;
+
+    /// The default if it has none.
+    fn status(&self) -> Self::Status;
+
+    fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>);
+
+    /// The reason of the condition `Ready`.
+    fn reason(phase: Phase) -> &'static str;
+
+    fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> impl Future<Output = Result<Step, Error>> + Send;
+
+    /// The namespace of its PVCs.
+    fn target(&self, _context: &Context) -> String {
+        self.namespace().unwrap_or_default()
+    }
+
+    fn phase(&self) -> Phase {
+        Self::parts(&mut self.status()).0.take().unwrap_or_default().phase
+    }
+}
+
+/// For a phase that only a forged status can have.
+pub(crate) fn misplaced(phase: Phase) -> Error {
+    refusal(Kind::Usage, format!("its status does not fit the phase {phase:?}"), "")
+}
+
+async fn turn(namespace: String) -> OwnedMutexGuard<()> {
+    static TURNS: std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>> = std::sync::Mutex::new(BTreeMap::new());
+    let own: Arc<Mutex<()>> = {
+        let mut all = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, own| own.strong_count() > 0);
+        let own: Arc<Mutex<()>> = all.get(&namespace).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(namespace, Arc::downgrade(&own));
+        own
+    };
+    own.lock_owned().await
+}
+
+pub(crate) async fn reconcile<K: Request>(cached: Arc<K>, context: Arc<Context>) -> Result<Action, Error> {
+    let has_finalizer = |object: &K| object.finalizers().iter().any(|own| own == FINALIZER);
+    if cached.phase().is_final() && !has_finalizer(&cached) {
+        return Ok(Action::await_change());
+    }
+    let _turn: OwnedMutexGuard<()> = turn(cached.target(&context)).await;
+    let api: Api<K> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
+    let Some(object) = decoding::get(&api, &cached.name_any()).await? else {
+        return Ok(Action::await_change());
+    };
+    let mut finalizers: Vec<String> = object.finalizers().to_vec();
+    match (object.phase().is_final(), has_finalizer(&object)) {
+        (true, false) => return Ok(Action::await_change()),
+        (true, true) => {
+            return_loan(&context.client).await?;
+            finalizers.retain(|own| own != FINALIZER);
+        }
+        (false, false) if object.meta().deletion_timestamp.is_none() => finalizers.push(FINALIZER.to_owned()),
+        (false, _) => return Box::pin(advance(&context, &api, &object)).await,
+    }
+    let patch: Value = json!({"metadata": {"finalizers": finalizers, "resourceVersion": object.resource_version()}});
+    api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+        .await?;
+    Ok(Action::requeue(Duration::from_secs(1)))
+}
+
+pub(super) async fn all<K: Request>(client: &Client) -> kube::Result<Vec<K>> {
+    decoding::list(&Api::all(client.clone()), &ListParams::default()).await
+}
+
+async fn return_loan(client: &Client) -> Result<(), Error> {
+    let bindings: Objects = Objects::new(client, "rbac.authorization.k8s.io", "ClusterRoleBinding", None);
+    let loan: Value = bindings.get(LOAN).await?;
+    if !loan.is_null()
+        && all::<WorkloadRollback>(client)
+            .await?
+            .iter()
+            .all(|own| own.phase().is_final())
+        && all::<VolumeUndelete>(client)
+            .await?
+            .iter()
+            .all(|own| own.phase().is_final())
+    {
+        bindings.delete(&loan).await?;
+    }
+    Ok(())
+}
+
+/// Where a refusal leads; `None` if there is no way back, and the phase is tried until it works.
+const fn way_back(phase: Phase) -> Option<Phase> {
+    match phase {
+        Phase::Planning | Phase::Planned => Some(Phase::Failed),
+        Phase::Stopping | Phase::Reverting | Phase::RestoringTemplate | Phase::Undeleting | Phase::Binding => {
+            Some(Phase::TakingBack)
+        }
+        Phase::Starting | Phase::TakingBack | Phase::Restarting | Phase::Succeeded | Phase::Failed => None,
+    }
+}
+
+/// Why a request ends before the work of its phase. A template may be restored already, so that phase goes on.
+fn veto<K: Request>(object: &K, phase: Phase, age_s: u64) -> Option<&'static str> {
+    match phase {
+        Phase::RestoringTemplate => None,
+        _ if way_back(phase).is_none() => None,
+        _ if object.meta().deletion_timestamp.is_some() => Some("the request was deleted"),
+        _ if object.labels().contains_key(RESTORED) => Some("the request was restored from a backup"),
+        Phase::Planning | Phase::Planned if age_s > CONFIRMATION_S => Some("it could not begin within an hour"),
+        _ => None,
+    }
+}
+
+/// Tells refusals from errors that may pass.
+fn judge(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, Failure> {
+    let why: String = match result {
+        Ok(Step::Next(next)) => return Ok(Step::Next(next)),
+        Ok(Step::Wait(why)) => why,
+        Err(error) if way_back(phase).is_none() => error.to_string(),
+        Err(Error::Engine(failure))
+            if failure.reason == Some(cairn_api::reason::Reason::QuotaExceeded)
+                || !matches!(failure.kind, Kind::Unavailable | Kind::Failed) =>
+        {
+            return Err(failure);
+        }
+        Err(Error::Kube(kube::Error::Api(status)))
+            if [400, 403, 422].contains(&status.code) && phase == Phase::Planning && age_s > FORBIDDEN_S_MAX =>
+        {
+            let remedy: &str = "if the operator lacks a permission, set the Helm value undo.enabled=true";
+            return Err(Failure::failed(status.message.clone(), remedy));
+        }
+        Err(Error::Kube(kube::Error::Api(status))) => status.message.clone(),
+        Err(error) => error.to_string(),
+    };
+    if matches!(phase, Phase::Planning | Phase::Stopping | Phase::Undeleting) && age_s > WAIT_S_MAX {
+        return Err(Failure::new(Kind::Unavailable, format!("timed out: {why}"), ""));
+    }
+    Ok(Step::Wait(why))
+}
+
+fn finding<K: Request>(progress: &Progress, why: &str) -> Finding {
+    let state: State = match progress.phase {
+        Phase::Succeeded => State::Good,
+        Phase::Failed => State::Bad,
+        _ => State::Underway,
+    };
+    let cause = progress
+        .failure
+        .iter()
+        .flat_map(|own| [own.message.as_str(), &own.remedy]);
+    let parts: Vec<&str> = std::iter::once(why)
+        .chain(cause)
+        .filter(|part| !part.is_empty())
+        .collect();
+    Finding::new("Ready", state, K::reason(progress.phase), parts.join("; "))
+}
+
+async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Result<Action, Error> {
+    let mut status: K::Status = object.status();
+    let created: u64 = object
+        .creation_timestamp()
+        .map_or(0, |time| time.0.as_second().unsigned_abs());
+    let mut progress: Progress = K::parts(&mut status).0.take().unwrap_or(Progress {
+        since: created,
+        ..Progress::default()
+    });
+    let (phase, age_s): (Phase, u64) = (progress.phase, now_unix_s().saturating_sub(progress.since));
+    let pass: Pass<'_> = Pass {
+        context,
+        client: &context.client,
+        phase,
+        namespace: object.target(context),
+        uid: object.uid().unwrap_or_default(),
+        title: format!(
+            "{}/{}/{}",
+            K::kind(&()),
+            object.namespace().unwrap_or_default(),
+            object.name_any()
+        ),
+        engines: tokio::sync::OnceCell::new(),
+    };
+    let result: Result<Step, Error> = match veto(object, phase, age_s) {
+        Some(why) => Err(refusal(Kind::Conflict, why, "")),
+        None => object.step(&pass, &mut status).await,
+    };
+    let (next, why): (Phase, String) = match judge(result, phase, age_s) {
+        Ok(Step::Wait(why)) => (phase, why),
+        Ok(Step::Next(next)) => (next, String::new()),
+        Err(failure) => {
+            progress.failure = Some(Cause {
+                exit_code: exit_code(failure.kind),
+                message: failure.what,
+                remedy: failure.remedy,
+            });
+            (way_back(phase).unwrap_or(phase), String::new())
+        }
+    };
+    if next != phase {
+        pass.changed("ended", "");
+        (progress.phase, progress.since) = (next, now_unix_s());
+    }
+    let findings: [Finding; 1] = [finding::<K>(&progress, &why)];
+    let (recorded, listed) = K::parts(&mut status);
+    let told: Vec<&Finding> = news(listed, &findings);
+    (*recorded, *listed) = (
+        Some(progress),
+        conditions(listed, &findings, object.meta().generation.unwrap_or_default()),
+    );
+    if status != object.status() {
+        // The version keeps a former leader from setting the phase back.
+        let patch: Value = json!({
+            "apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status,
+            "metadata": {"name": object.name_any(), "resourceVersion": object.resource_version()},
+        });
+        api.patch_status(
+            &object.name_any(),
+            &PatchParams::apply(MANAGER).force(),
+            &Patch::Apply(patch),
+        )
+        .await?;
+        context.tell(object, &told).await;
+    }
+    Ok(Action::requeue(Duration::from_secs((age_s / 30).clamp(1, 10))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_ends_only_what_can_be_taken_back() {
+        let ends = |kind: Kind, phase: Phase, age_s: u64| judge(Err(refusal(kind, "no", "")), phase, age_s).is_err();
+        assert!(ends(Kind::Precondition, Phase::Reverting, 0));
+        assert!(!ends(Kind::Precondition, Phase::TakingBack, u64::MAX));
+        assert!(!ends(Kind::NotFound, Phase::Starting, u64::MAX));
+        assert!(!ends(Kind::Unavailable, Phase::Reverting, u64::MAX));
+        assert!(!ends(Kind::Unavailable, Phase::Stopping, WAIT_S_MAX));
+        assert!(ends(Kind::Unavailable, Phase::Stopping, WAIT_S_MAX + 1));
+    }
+}

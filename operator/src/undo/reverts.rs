@@ -1,0 +1,346 @@
+//! Reverts all of some volumes, or none.
+//!
+//! The engines admit the reverts together. The volumes are then reserved, so that no client attaches one until all are reverted or all
+//! are taken back. A revert is identified by its undo snapshot, which is named after the request's uid, so none begins twice.
+
+use cairn_api::control::{
+    AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetVolumeRequest, ProtectVolumeRequest,
+    RevertPlan, RevertProgress, RevertRecord, RevertStage, Volume,
+};
+use cairn_api::history::{REVERT_HOLDER, UNDO_PREFIX};
+use cairn_backup::{now_unix_s, time_text};
+use cairn_client::{Engines, Failure, Kind, revert};
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use kube::Client;
+
+use super::request::{Pass, refusal};
+use crate::context::Error;
+use crate::crds::ClaimRevert;
+use crate::{binding, compat};
+
+/// How long a revert's snapshots stay by default.
+pub(crate) const KEEP_DAYS: u16 = 7;
+const DAY_S: u64 = 86_400;
+
+/// The snapshots before a request's revert, and before the one that takes it back.
+pub(crate) fn snapshot_names(uid: &str) -> [String; 2] {
+    ["", "-back"].map(|end| format!("{UNDO_PREFIX}{uid}{end}"))
+}
+
+/// The volume that a PVC may write. `recorded` is from a status, where a tenant may be able to name any volume, so it can only confirm.
+pub(crate) async fn volume_of(client: &Client, namespace: &str, claim: &str, recorded: &str) -> Result<String, Error> {
+    let missing = |what: String| refusal(Kind::NotFound, what, "");
+    let unbound = || missing(format!("there is no PVC '{claim}' that is bound to a Cairn volume"));
+    let spec: PersistentVolumeSpec = binding::volume_of_claim(client, namespace, claim)
+        .await?
+        .ok_or_else(unbound)?;
+    let source = spec.csi.ok_or_else(unbound)?;
+    if source.read_only == Some(true) || spec.access_modes.iter().flatten().all(|mode| mode == "ReadOnlyMany") {
+        return Err(missing(format!("PVC '{claim}' is read-only")));
+    }
+    if !["", &source.volume_handle].contains(&recorded) {
+        return Err(missing(format!(
+            "PVC '{claim}' has another volume now, which was not reverted"
+        )));
+    }
+    Ok(source.volume_handle)
+}
+
+pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> {
+    let (engines, request): (Engines, GetVolumeRequest) =
+        (pass.engines().await?, GetVolumeRequest { name: name.to_owned() });
+    let found = engines.call("cannot read a volume", async move |client| {
+        client.get_volume(request.clone()).await
+    });
+    Ok(found.await?.into_inner())
+}
+
+pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) -> Result<(), Failure> {
+    let doing: String = format!("cannot change volume '{}'", request.name);
+    engines
+        .call(&doing, async move |client| client.protect_volume(request.clone()).await)
+        .await
+        .map(drop)
+}
+
+pub(super) async fn record(engines: &Engines, volume: &str, record: RevertRecord) -> Result<(), Failure> {
+    protect(
+        engines,
+        ProtectVolumeRequest {
+            name: volume.to_owned(),
+            revert: Some(record),
+            ..Default::default()
+        },
+    )
+    .await
+}
+
+pub(super) async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -> Result<(), Failure> {
+    for name in names {
+        let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
+            volume: volume.to_owned(),
+            name,
+            now: false,
+        };
+        match engines
+            .renewed()
+            .call("cannot delete a snapshot", async move |client| {
+                client.delete_snapshot(request.clone()).await
+            })
+            .await
+        {
+            Err(failure) if failure.kind != Kind::NotFound => return Err(failure),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// A PVC, its volume, and the snapshot or time that it goes back to.
+pub(crate) struct Member {
+    pub(super) claim: String,
+    pub(super) volume: Volume,
+    pub(super) to: String,
+}
+
+impl Member {
+    pub(crate) async fn find(pass: &Pass<'_>, claim: &str, recorded: &str, to: &str) -> Result<Self, Error> {
+        let name: String = volume_of(pass.client, &pass.namespace, claim, recorded).await?;
+        Ok(Self {
+            claim: claim.to_owned(),
+            volume: get(pass, &name).await?,
+            to: to.to_owned(),
+        })
+    }
+
+    async fn plan(&self, pass: &Pass<'_>) -> Result<RevertPlan, Failure> {
+        let time: Option<u64> = cairn_backup::parse_instant(&self.to).ok();
+        let plan: Result<RevertPlan, Failure> =
+            revert::plan(&pass.engines().await?, &self.volume.name, &self.to, time).await;
+        plan.map_err(|failure| Failure {
+            what: format!("PVC {}: {}", self.claim, failure.what),
+            ..failure
+        })
+    }
+
+    fn record(&self, pass: &Pass<'_>) -> Option<&RevertRecord> {
+        self.volume.reverts.iter().find(|own| own.uid == pass.uid)
+    }
+
+    /// `None` if that revert has not begun, or was cancelled.
+    async fn progress(&self, pass: &Pass<'_>, undo: &str) -> Result<Option<RevertProgress>, Failure> {
+        match revert::progress(&pass.engines().await?, &self.volume.name, undo).await {
+            Err(failure) if failure.kind == Kind::Conflict => Ok(None),
+            progress => progress.map(Some),
+        }
+    }
+
+    async fn begin(&self, pass: &Pass<'_>, to: &str, undo: &str) -> Result<RevertProgress, Failure> {
+        let (engines, name): (Engines, &str) = (pass.engines().await?, &self.volume.name);
+        let plan: RevertPlan = revert::plan(&engines, name, to, None).await?;
+        let progress: RevertProgress = revert::request(&engines, name, &plan, undo, &pass.uid).await?;
+        pass.changed("reverting", &self.claim);
+        Ok(progress)
+    }
+
+    fn unfinished(&self, progress: &RevertProgress) -> Option<String> {
+        (!progress.done).then(|| match progress.obstacle.as_str() {
+            "" => format!(
+                "PVC {} is at {}%",
+                self.claim,
+                progress.reverted_bytes / (progress.size_bytes / 100).max(1)
+            ),
+            obstacle => format!("PVC {} waits: {obstacle}", self.claim),
+        })
+    }
+}
+
+/// The volumes of one request. The methods that return a text say by it what they wait for.
+pub(crate) struct Group<'a> {
+    pub(crate) pass: &'a Pass<'a>,
+    pub(crate) members: Vec<Member>,
+}
+
+impl<'a> Group<'a> {
+    /// Of the PVCs that a status plans to revert. One that is gone is an error if `needs_all`, and is left out otherwise.
+    pub(crate) async fn of(pass: &'a Pass<'a>, reverts: &[ClaimRevert], needs_all: bool) -> Result<Self, Error> {
+        let mut members: Vec<Member> = Vec::new();
+        for own in reverts.iter().filter(|own| !own.snapshot.is_empty()) {
+            match Member::find(pass, &own.claim, &own.volume, &own.snapshot).await {
+                Err(Error::Engine(failure)) if failure.kind == Kind::NotFound && !needs_all => {}
+                found => members.push(found?),
+            }
+        }
+        Ok(Self { pass, members })
+    }
+
+    async fn admit(&self) -> Result<Vec<RevertPlan>, Error> {
+        let mut plans: Vec<RevertPlan> = Vec::new();
+        for member in &self.members {
+            let obstacle: Option<String> = match member.volume.reservation().filter(|own| own.uid != self.pass.uid) {
+                Some(other) => Some(format!("being reverted for {}", other.request)),
+                None => (!member.volume.iscsi_target.is_empty()).then(|| "exported over iSCSI".to_owned()),
+            };
+            if let Some(what) = obstacle {
+                return Err(refusal(Kind::Conflict, format!("PVC {} is {what}", member.claim), ""));
+            }
+            plans.push(member.plan(self.pass).await?);
+        }
+        let (engines, request): (Engines, AdmitRevertsRequest) =
+            (self.pass.engines().await?, AdmitRevertsRequest { plans: plans.clone() });
+        match engines
+            .call("nothing is reverted", async move |client| {
+                client.admit_reverts(request.clone()).await
+            })
+            .await
+        {
+            Err(failure) if compat::lacks_group_undo(&failure) => {
+                self.members
+                    .iter()
+                    .zip(&plans)
+                    .try_for_each(|(member, plan)| revert::check(&member.volume.name, plan))?;
+            }
+            admitted => drop(admitted?),
+        }
+        Ok(plans)
+    }
+
+    /// What would change, if the engines admit all of it.
+    pub(crate) async fn plan(&self) -> Result<Vec<ClaimRevert>, Error> {
+        let plans: Vec<RevertPlan> = self.admit().await?;
+        let describe = |(member, plan): (&Member, RevertPlan)| ClaimRevert {
+            claim: member.claim.clone(),
+            volume: member.volume.name.clone(),
+            snapshot: plan.to,
+            time: time_text(plan.unix_s),
+            write_bytes: plan.write_bytes,
+            trim_bytes: plan.trim_bytes,
+        };
+        Ok(self.members.iter().zip(plans).map(describe).collect())
+    }
+
+    /// Keeps the recovery points, so that they do not give way, and has them expire after so many days.
+    pub(crate) async fn keep(&self, days: u16) -> Result<(), Error> {
+        for member in &self.members {
+            let plan: RevertPlan = member.plan(self.pass).await?;
+            if member.record(self.pass).is_none() {
+                let new: RevertRecord = RevertRecord {
+                    kept: if plan.is_point { plan.to.clone() } else { String::new() },
+                    expires_unix_s: now_unix_s() + u64::from(days) * DAY_S,
+                    ..RevertRecord::default()
+                };
+                self.set_stage(member, new, RevertStage::Prepared).await?;
+            }
+            revert::keep(&self.pass.engines().await?, &member.volume.name, &plan).await?;
+            self.pass.changed("kept", &member.claim);
+        }
+        Ok(())
+    }
+
+    async fn set_stage(&self, member: &Member, old: RevertRecord, stage: RevertStage) -> Result<(), Failure> {
+        let new: RevertRecord = RevertRecord {
+            uid: self.pass.uid.clone(),
+            request: self.pass.title.clone(),
+            stage: stage.into(),
+            ..old
+        };
+        record(&self.pass.engines().await?, &member.volume.name, new).await?;
+        self.pass.changed(stage.as_str_name(), &member.claim);
+        Ok(())
+    }
+
+    /// A reservation exempts from quotas, so it always follows an admission.
+    pub(crate) async fn reserve(&self) -> Result<(), Error> {
+        let is_reserved = |member: &Member| {
+            member
+                .record(self.pass)
+                .is_some_and(|own| own.stage() == RevertStage::Reserved)
+        };
+        if !self.members.iter().all(is_reserved) {
+            self.admit().await?;
+            for member in &self.members {
+                self.set_stage(
+                    member,
+                    member.record(self.pass).cloned().unwrap_or_default(),
+                    RevertStage::Reserved,
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets clients attach the volumes again. The snapshots of reverts that were taken back hold nothing of their own.
+    pub(crate) async fn release(&self, stage: RevertStage) -> Result<(), Error> {
+        for member in &self.members {
+            if let Some(old) = member.record(self.pass).filter(|own| own.stage() != stage) {
+                if stage == RevertStage::Prepared {
+                    delete_snapshots(
+                        &self.pass.engines().await?,
+                        &member.volume.name,
+                        snapshot_names(&self.pass.uid).into(),
+                    )
+                    .await?;
+                }
+                self.set_stage(member, old.clone(), stage).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn attached(&self) -> Option<String> {
+        self.members
+            .iter()
+            .find_map(|Member { claim, volume, .. }| match volume.attached_to.as_str() {
+                _ if volume.leader.is_empty() => Some(format!("the volume of PVC {claim} has no leader")),
+                "" => None,
+                holder => Some(format!("PVC {claim} is attached to {holder}")),
+            })
+    }
+
+    pub(crate) async fn revert(&self) -> Result<Option<String>, Error> {
+        let ([undo, _], mut waiting): ([String; 2], Option<String>) = (snapshot_names(&self.pass.uid), None);
+        for member in &self.members {
+            let progress: RevertProgress = match member.progress(self.pass, &undo).await? {
+                Some(progress) => progress,
+                None => member.begin(self.pass, &member.to, &undo).await?,
+            };
+            waiting = waiting.or_else(|| member.unfinished(&progress));
+        }
+        Ok(waiting)
+    }
+
+    /// Cancels the reverts that are running, and reverts those that are complete to their undo snapshots.
+    pub(crate) async fn take_back(&self) -> Result<Option<String>, Error> {
+        let ([undo, back], mut waiting): ([String; 2], Option<String>) = (snapshot_names(&self.pass.uid), None);
+        for member in &self.members {
+            let cancelling: String = format!("the revert of PVC {} is being cancelled", member.claim);
+            let own: Option<String> = match (
+                member.progress(self.pass, &undo).await?,
+                member.progress(self.pass, &back).await?,
+            ) {
+                (_, Some(progress)) => member.unfinished(&progress),
+                (Some(progress), None) if progress.done => {
+                    member.unfinished(&member.begin(self.pass, &undo, &back).await?)
+                }
+                (Some(_), None) => {
+                    let request: CancelRevertRequest = CancelRevertRequest {
+                        name: member.volume.name.clone(),
+                        recorded: false,
+                    };
+                    let engines: Engines = self.pass.engines().await?;
+                    engines
+                        .call(&cancelling, async move |client| {
+                            client.cancel_revert(request.clone()).await
+                        })
+                        .await?;
+                    self.pass.changed("cancelled", &member.claim);
+                    Some(cancelling)
+                }
+                (None, None) => (member.volume.attached_to == REVERT_HOLDER).then_some(cancelling),
+            };
+            waiting = waiting.or(own);
+        }
+        Ok(waiting)
+    }
+}

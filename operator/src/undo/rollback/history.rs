@@ -1,0 +1,124 @@
+//! Finds the recovery points at which a workload's PVCs last left a revision.
+//!
+//! A rollout reaches PVCs one by one, and may stop halfway. The latest departure of any PVC marks the rollout that is undone. A PVC that
+//! has been on the revision since before then stays as it is, whatever it went through earlier.
+
+use cairn_api::control::{RevisionChange, Volume};
+use cairn_api::history::Rollout;
+
+use crate::volume::rollout;
+
+/// The revisions that have used a volume.
+pub(super) struct Trail {
+    pub(super) changes: Vec<RevisionChange>,
+    /// Of its latest pod; empty if that is unknown.
+    revision: String,
+}
+
+/// Why a PVC's point is not known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Doubt {
+    NeverLeft,
+    /// A Job ran shortly before this point.
+    Job(u64),
+    /// A pod of an unknown revision ran after this point.
+    Gap(u64),
+}
+
+impl Trail {
+    pub(super) fn of(volume: &Volume) -> Self {
+        let known: Rollout = rollout::known(volume);
+        let mut changes: Vec<RevisionChange> = volume.revision_changes.clone();
+        changes.extend(rollout::unrecorded(volume, &known));
+        Self {
+            changes,
+            revision: known.revision,
+        }
+    }
+
+    /// The last departure from these revisions, and all changes since.
+    fn since_leaving(&self, target: &[&str]) -> &[RevisionChange] {
+        let leaves = |own: &RevisionChange| target.contains(&own.from.as_str()) && !target.contains(&own.to.as_str());
+        &self.changes[self.changes.iter().rposition(leaves).unwrap_or(self.changes.len())..]
+    }
+
+    fn point(&self, target: &[&str], current: &str, latest: u64) -> Result<Option<u64>, Doubt> {
+        let tail: &[RevisionChange] = self.since_leaving(target);
+        let is_there: bool = target.contains(&self.revision.as_str());
+        let Some(departure) = tail.first() else {
+            let is_idle: bool =
+                !["", current].contains(&self.revision.as_str()) && self.changes.iter().all(|own| own.point < latest);
+            return if is_there || is_idle {
+                Ok(None)
+            } else {
+                Err(Doubt::NeverLeft)
+            };
+        };
+        if is_there
+            && tail
+                .iter()
+                .any(|own| target.contains(&own.to.as_str()) && own.point < latest)
+        {
+            return Ok(None);
+        }
+        let successors = tail[1..].iter().map(|own| &own.from).chain([&self.revision]);
+        if tail
+            .iter()
+            .zip(successors)
+            .any(|(own, next)| own.to.is_empty() || own.to != *next)
+        {
+            return Err(Doubt::Gap(departure.point));
+        }
+        if departure.after_job {
+            return Err(Doubt::Job(departure.point));
+        }
+        Ok(Some(departure.point))
+    }
+}
+
+/// For each trail, the point at which it left the revisions `target`, or `None` if it stays.
+pub(super) fn points(trails: &[Trail], target: &[&str], current: &str) -> Vec<Result<Option<u64>, Doubt>> {
+    let departures = trails.iter().filter_map(|trail| trail.since_leaving(target).first());
+    let latest: u64 = departures.map(|own| own.point).max().unwrap_or(u64::MAX);
+    trails
+        .iter()
+        .map(|trail| trail.point(target, current, latest))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A letter is the revision that runs at the time of its position. `?` is an unknown one, and a capital follows a Job.
+    fn trail(letters: &str) -> Trail {
+        let (mut changes, mut revision): (Vec<RevisionChange>, String) = Default::default();
+        for (point, letter) in (0..).zip(letters.chars()).filter(|(_, letter)| *letter != '.') {
+            let to: String = letter.to_lowercase().filter(|letter| *letter != '?').collect();
+            let from: String = std::mem::replace(&mut revision, to.clone());
+            changes.push(RevisionChange {
+                point,
+                from,
+                to,
+                after_job: letter.is_uppercase(),
+            });
+        }
+        Trail { changes, revision }
+    }
+
+    #[test]
+    fn each_pvc_goes_back_to_the_same_rollout() {
+        for (letters, current, expected) in [
+            (["ab", "a.b"], "b", [Ok(Some(1)), Ok(Some(2))]),
+            (["ab.a", "a.b.a"], "a", [Ok(Some(1)), Ok(Some(2))]),
+            (["ab", "a"], "b", [Ok(Some(1)), Ok(None)]),
+            (["ax.a.ba", "a.x.a"], "a", [Ok(Some(5)), Ok(None)]),
+            (["xab", "x"], "b", [Ok(Some(2)), Ok(None)]),
+            (["abc", "..b"], "c", [Ok(Some(1)), Err(Doubt::NeverLeft)]),
+            (["axaB", "ax?b"], "b", [Err(Doubt::Job(3)), Err(Doubt::Gap(1))]),
+            (["a?b", ""], "b", [Err(Doubt::Gap(1)), Err(Doubt::NeverLeft)]),
+        ] {
+            assert_eq!(points(&letters.map(trail), &["a"], current), expected, "{letters:?}");
+        }
+    }
+}

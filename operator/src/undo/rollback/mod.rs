@@ -1,0 +1,185 @@
+//! `WorkloadRollback`: stops a workload, reverts its PVCs, restores a pod template, and starts it again.
+
+mod history;
+mod plan;
+mod revisions;
+mod workload;
+
+use cairn_api::control::RevertStage;
+use cairn_client::Kind;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use serde_json::{Value, json};
+
+use self::workload::Workload;
+use super::request::{Pass, Request, Step, misplaced, refusal};
+use super::reverts::{Group, KEEP_DAYS};
+use crate::context::Error;
+use crate::crds::{Phase, Progress, RollbackPlan, WorkloadRollback, WorkloadRollbackStatus};
+use crate::decoding;
+
+impl Request for WorkloadRollback {
+    type Status = WorkloadRollbackStatus;
+
+    fn status(&self) -> Self::Status {
+        self.status.clone().unwrap_or_default()
+    }
+
+    fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
+        (&mut status.progress, &mut status.conditions)
+    }
+
+    fn reason(phase: Phase) -> &'static str {
+        match phase {
+            Phase::Planning | Phase::Planned => "Waiting",
+            Phase::Succeeded => "RolledBack",
+            Phase::Failed => "RollbackFailed",
+            _ => "RollingBack",
+        }
+    }
+
+    async fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> Result<Step, Error> {
+        let plan: RollbackPlan = status.plan.clone().unwrap_or_default();
+        let (waiting, next): (Option<String>, Phase) = match pass.phase {
+            Phase::Planned if !self.spec.confirmed => {
+                return Ok(Step::Wait("set spec.confirmed to carry the plan out".to_owned()));
+            }
+            Phase::Planning | Phase::Planned => return prepare(self, pass, status).await,
+            Phase::Stopping => (stop(self, pass, &plan).await?, Phase::Reverting),
+            Phase::Reverting => (
+                Group::of(pass, &plan.reverts, true).await?.revert().await?,
+                Phase::RestoringTemplate,
+            ),
+            Phase::RestoringTemplate => (restore(self, pass, &plan).await?, Phase::Starting),
+            Phase::Starting => {
+                return start(self, pass, &plan, RevertStage::Reverted)
+                    .await
+                    .map(|()| Step::Next(Phase::Succeeded));
+            }
+            Phase::TakingBack => (
+                Group::of(pass, &plan.reverts, false).await?.take_back().await?,
+                Phase::Restarting,
+            ),
+            Phase::Restarting => {
+                return start(self, pass, &plan, RevertStage::Prepared)
+                    .await
+                    .map(|()| Step::Next(Phase::Failed));
+            }
+            other => return Err(misplaced(other)),
+        };
+        Ok(waiting.map_or(Step::Next(next), Step::Wait))
+    }
+}
+
+fn changed(workload: &Workload) -> Error {
+    refusal(
+        Kind::Conflict,
+        format!("{} has changed since the plan was made", workload.title),
+        "repeat the command",
+    )
+}
+
+/// A second rollback would take the first one's zero replicas for the workload's own.
+async fn require_alone(object: &WorkloadRollback, pass: &Pass<'_>) -> Result<(), Error> {
+    let all: Vec<WorkloadRollback> = decoding::list(
+        &Api::namespaced(pass.client.clone(), &pass.namespace),
+        &ListParams::default(),
+    )
+    .await?;
+    let is_running = |other: &&WorkloadRollback| {
+        (other.spec.kind, &other.spec.name) == (object.spec.kind, &object.spec.name)
+            && !matches!(
+                other.phase(),
+                Phase::Planning | Phase::Planned | Phase::Succeeded | Phase::Failed
+            )
+    };
+    all.iter().find(is_running).map_or(Ok(()), |other| {
+        Err(refusal(
+            Kind::Conflict,
+            format!("WorkloadRollback {} is under way", other.name_any()),
+            "wait for it, or delete it to take it back",
+        ))
+    })
+}
+
+/// Makes the plan. After the confirmation it is made again, and must be the same.
+async fn prepare(
+    object: &WorkloadRollback,
+    pass: &Pass<'_>,
+    status: &mut WorkloadRollbackStatus,
+) -> Result<Step, Error> {
+    require_alone(object, pass).await?;
+    let workload: Workload = Workload::find(pass, &object.spec).await?;
+    let plan: RollbackPlan = plan::make(pass, &workload, &object.spec, &mut status.revisions).await?;
+    let next: Phase = match status.plan.as_ref().filter(|_| pass.phase == Phase::Planned) {
+        None => Phase::Planned,
+        Some(shown) if plan::is_same(shown, &plan) => {
+            Group::of(pass, &plan.reverts, true).await?.keep(KEEP_DAYS).await?;
+            Phase::Stopping
+        }
+        Some(_) => return Err(changed(&workload)),
+    };
+    status.plan = Some(plan);
+    Ok(Step::Next(next))
+}
+
+async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
+    let workload: Workload = Workload::find(pass, &object.spec).await?;
+    workload.check()?;
+    if workload.revisions.last().is_none_or(|own| own.name != plan.current) {
+        return Err(changed(&workload));
+    }
+    let group: Group<'_> = Group::of(pass, &plan.reverts, true).await?;
+    group.reserve().await?;
+    let waiting: Option<String> = workload.stop(pass).await?.or_else(|| group.attached());
+    // The rollout may have reached another PVC meanwhile.
+    if waiting.is_none() && !plan::still_covers(pass, &workload, plan).await? {
+        return Err(changed(&workload));
+    }
+    Ok(waiting)
+}
+
+/// A deployment tool may have scaled the workload up meanwhile. Its pods could not attach their volumes, and go before the reservation does.
+async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
+    let workload: Workload = Workload::find(pass, &object.spec).await?;
+    let is_aborted: bool = object.metadata.deletion_timestamp.is_some();
+    if !plan.revision.is_empty() {
+        let found = workload.revisions.iter().find(|own| own.name == plan.revision);
+        let template: &Value = &found.ok_or_else(|| changed(&workload))?.template;
+        // The API server may add defaults, so the template is compared with what it would store.
+        match workload.set_template(template, true).await {
+            Ok(false) => {}
+            Err(Error::Kube(kube::Error::Api(status))) if status.code == 409 => {
+                return Ok(Some(status.message.clone()));
+            }
+            Err(_) if *template == workload.object["spec"]["template"] => {}
+            _ if is_aborted => return Err(refusal(Kind::Conflict, "the request was deleted", "")),
+            Err(error) => return Err(error),
+            Ok(true) => {
+                workload.set_template(template, false).await?;
+                pass.changed("restored", "the template");
+                return Ok(Some("the pod template is restored".to_owned()));
+            }
+        }
+    }
+    Ok(workload.stop(pass).await?.filter(|_| !is_aborted))
+}
+
+async fn start(
+    object: &WorkloadRollback,
+    pass: &Pass<'_>,
+    plan: &RollbackPlan,
+    stage: RevertStage,
+) -> Result<(), Error> {
+    Group::of(pass, &plan.reverts, false).await?.release(stage).await?;
+    let annotations: Value = if stage == RevertStage::Reverted {
+        plan::annotations(plan)
+    } else {
+        json!({})
+    };
+    match Workload::find(pass, &object.spec).await {
+        Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => Ok(()),
+        found => found?.start(pass, plan.replicas, &annotations).await,
+    }
+}

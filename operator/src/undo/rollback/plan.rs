@@ -1,0 +1,332 @@
+//! Decides what a rollback takes back, and finds everything that would refuse it.
+
+use cairn_api::claims::deployment_tool;
+use cairn_api::history::Point;
+use cairn_api::ids::SnapshotId;
+use cairn_backup::time_text;
+use cairn_client::Kind;
+use serde_json::{Value, json};
+
+use super::history::{self, Doubt, Trail};
+use super::revisions::{self, Revision, images};
+use super::workload::Workload;
+use crate::context::Error;
+use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
+use crate::objects::name;
+use crate::undo::request::{Pass, refusal};
+use crate::undo::reverts::{Group, Member, snapshot_names};
+use crate::volume::rollout;
+
+/// The annotations with the revision that the last rollback has undone, and the time that it went back to.
+const UNDONE: &str = "cairn.storage/undone";
+const UNDONE_TO: &str = "cairn.storage/undone-to";
+const CHOICES_MAX: usize = 20;
+
+fn time_of(point: u64) -> String {
+    time_text(Point::of(SnapshotId(point)).map_or(0, |own| own.unix_s))
+}
+
+/// A workload's PVCs and their pasts.
+struct Past<'a> {
+    workload: &'a Workload,
+    current: &'a Revision,
+    members: Vec<Member>,
+    trails: Vec<Trail>,
+}
+
+impl<'a> Past<'a> {
+    async fn read(pass: &Pass<'_>, workload: &'a Workload) -> Result<Self, Error> {
+        let later = |why: String| refusal(Kind::Unavailable, why, "");
+        workload.unobserved().map_or(Ok(()), |why| Err(later(why)))?;
+        let mut members: Vec<Member> = Vec::new();
+        for claim in &workload.claims {
+            let member: Member = match Member::find(pass, name(claim), "", "").await {
+                Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => {
+                    return Err(refusal(
+                        Kind::Precondition,
+                        failure.what,
+                        "create a VolumeRevert for the other PVCs",
+                    ));
+                }
+                found => found?,
+            };
+            if !rollout::is_noted(&member.volume) {
+                return Err(later(format!(
+                    "the latest pod of PVC {} is not noted yet",
+                    member.claim
+                )));
+            }
+            members.push(member);
+        }
+        Ok(Self {
+            workload,
+            current: workload
+                .revisions
+                .last()
+                .ok_or_else(|| later(format!("{} has no revision", workload.title)))?,
+            trails: members.iter().map(|own| Trail::of(&own.volume)).collect(),
+            members,
+        })
+    }
+
+    /// The revision and its restarts. To undo a restart of the current one, each counts alone.
+    fn names_of(&self, revision: &Revision) -> Vec<&str> {
+        let is_alone: bool = revision.name != self.current.name && revision.is_like(self.current);
+        let all = self.workload.revisions.iter();
+        all.filter(|own| own.name == revision.name || (!is_alone && own.is_like(revision)))
+            .map(|own| own.name.as_str())
+            .collect()
+    }
+
+    /// For each PVC, the point at which it left the revision.
+    fn points(&self, revision: &Revision) -> Result<Vec<Option<u64>>, Error> {
+        let names: Vec<&str> = self.names_of(revision);
+        let has_left =
+            |claim: &str| revision.name != self.current.name && self.workload.has_started(claim, &self.current.name);
+        let judge = |(member, found): (&Member, Result<Option<u64>, Doubt>)| {
+            let why: String = match found {
+                _ if !member.volume.recovery_points => "it has no recovery points".to_owned(),
+                Ok(point) if point.is_some() || !has_left(&member.claim) => return Ok(point),
+                Ok(_) | Err(Doubt::NeverLeft) => format!(
+                    "no recovery point is known at which it left revision {}",
+                    revision.number
+                ),
+                Err(Doubt::Job(point)) => format!("a Job used it in the hour before the rollout of {}", time_of(point)),
+                Err(Doubt::Gap(point)) => format!("a pod of an unknown revision has used it since {}", time_of(point)),
+            };
+            let remedy: String = format!("choose the data's time: --to-revision {} --to TIME", revision.number);
+            Err(refusal(
+                Kind::Precondition,
+                format!("PVC {} cannot be rolled back: {why}", member.claim),
+                remedy,
+            ))
+        };
+        self.members
+            .iter()
+            .zip(history::points(&self.trails, &names, &self.current.name))
+            .map(judge)
+            .collect()
+    }
+
+    fn left_at(&self, revision: &Revision) -> Option<u64> {
+        self.points(revision).ok()?.into_iter().max()?
+    }
+
+    fn choices(&self) -> Vec<RevisionChoice> {
+        let choice = |own: &Revision| {
+            Some(RevisionChoice {
+                number: own.number,
+                name: own.name.clone(),
+                images: images(&own.template),
+                time: time_of(self.left_at(own)?),
+            })
+        };
+        self.workload
+            .revisions
+            .iter()
+            .rev()
+            .take(CHOICES_MAX)
+            .filter_map(choice)
+            .collect()
+    }
+
+    /// `None` if only the data goes back.
+    fn target(&self, spec: &WorkloadRollbackSpec, plan: &mut RollbackPlan) -> Result<Option<&'a Revision>, Error> {
+        let Workload {
+            revisions: all,
+            title,
+            object,
+            ..
+        } = self.workload;
+        let (previous, returned): (Option<&Revision>, Option<&Revision>) =
+            (revisions::previous(all), revisions::returned_to(all));
+        let target: &Revision = match (spec.revision.as_str(), previous, returned) {
+            ("", ..) if !spec.to.is_empty() => return Ok(None),
+            ("", None, _) => {
+                return Err(refusal(
+                    Kind::Precondition,
+                    format!("{title} has no previous revision"),
+                    "--to TIME reverts only its data",
+                ));
+            }
+            ("", Some(bad), Some(good)) if !spec.force => {
+                let noted: &Value = &object["metadata"]["annotations"];
+                let is_same_time = |time: &str| self.left_at(good).is_none_or(|point| time_of(point) == time);
+                if noted[UNDONE] == bad.name && noted[UNDONE_TO].as_str().is_none_or(is_same_time) {
+                    let what: String = format!("{title} is already rolled back from revision {}", bad.name);
+                    return Err(refusal(
+                        Kind::Refused,
+                        what,
+                        "choose a revision with --to-revision; --force deploys that one again",
+                    ));
+                }
+                plan.warnings.push(format!(
+                    "the pod template was rolled back already, so the data goes back to before revision {}",
+                    bad.number
+                ));
+                good
+            }
+            ("", Some(previous), _) => previous,
+            (word, ..) => all
+                .iter()
+                .find(|own| own.name == word || word.parse() == Ok(own.number))
+                .ok_or_else(|| {
+                    refusal(
+                        Kind::NotFound,
+                        format!("{title} has no revision '{word}'"),
+                        format!("kubectl rollout history {title}"),
+                    )
+                })?,
+        };
+        let undone: Option<&Revision> = previous.filter(|_| returned.is_some_and(|own| own.name == target.name));
+        plan.undone.clone_from(&undone.unwrap_or(self.current).name);
+        Ok(Some(target))
+    }
+
+    /// If the revision that is undone had run before the chosen points, too.
+    fn earlier_run(&self, undone: &str, points: &[Option<u64>]) -> Option<String> {
+        let runs = self.trails.iter().zip(points).filter_map(|(trail, point)| {
+            trail
+                .changes
+                .iter()
+                .find(|own| own.to == undone && Some(own.point) < *point)
+        });
+        let time: String = time_of(runs.map(|own| own.point).max()?);
+        Some(format!(
+            "revision {undone} also ran from {time}. Unless that was undone, choose the revision with --to-revision, and add --to {time}"
+        ))
+    }
+}
+
+fn require_sole_user(workload: &Workload) -> Result<(), Error> {
+    let others: Vec<&str> = workload
+        .pods
+        .iter()
+        .filter(|pod| !workload.owns(pod))
+        .map(name)
+        .collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let what: String = format!("other pods use the PVCs of {}: {}", workload.title, others.join(", "));
+    Err(refusal(Kind::Conflict, what, "stop them first"))
+}
+
+fn warnings(workload: &Workload, plan: &RollbackPlan) -> impl Iterator<Item = String> + use<> {
+    let has = |key: &str| {
+        ["labels", "annotations"]
+            .iter()
+            .any(|map| workload.object["metadata"][map][key].is_string())
+    };
+    let tool: Option<&str> = deployment_tool(has).filter(|_| !["", &plan.current].contains(&plan.revision.as_str()));
+    let is_periodic = |own: &&ClaimRevert| Point::named(&own.snapshot).is_some_and(|point| point.tag == 0);
+    let is_torn: bool = plan.reverts.iter().filter(is_periodic).count() > 1;
+    [
+        tool.map(|tool| {
+            format!(
+                "{tool} applies {}: revert the change in its source first, or it deploys the undone revision again",
+                workload.title
+            )
+        }),
+        is_torn.then(|| {
+            "recovery points of several PVCs are not of one instant: a database on them needs a group snapshot"
+                .to_owned()
+        }),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// `choices` is filled even if the plan is refused.
+pub(super) async fn make(
+    pass: &Pass<'_>,
+    workload: &Workload,
+    spec: &WorkloadRollbackSpec,
+    choices: &mut Vec<RevisionChoice>,
+) -> Result<RollbackPlan, Error> {
+    workload.check()?;
+    let mut past: Past<'_> = Past::read(pass, workload).await?;
+    *choices = past.choices();
+    let present: &Value = &workload.object["spec"]["template"];
+    let mut plan: RollbackPlan = RollbackPlan {
+        current: past.current.name.clone(),
+        images_before: images(present),
+        replicas: serde_json::from_value(workload.object["spec"]["replicas"].clone())?,
+        ..RollbackPlan::default()
+    };
+    let target: Option<&Revision> = past.target(spec, &mut plan)?;
+    let template: &Value = target.map_or(present, |own| &own.template);
+    (plan.revision, plan.images_after) = (target.map(|own| own.name.clone()).unwrap_or_default(), images(template));
+    [plan.undo_snapshot, _] = snapshot_names(&pass.uid);
+    if let Some(revision) = target.filter(|_| spec.to.is_empty()) {
+        let points: Vec<Option<u64>> = past.points(revision)?;
+        plan.warnings.extend(past.earlier_run(&plan.undone, &points));
+        for (member, point) in past.members.iter_mut().zip(points) {
+            member.to = point
+                .and_then(|id| Point::of(SnapshotId(id)))
+                .map(Point::name)
+                .unwrap_or_default();
+        }
+    } else {
+        past.members
+            .iter_mut()
+            .for_each(|member| member.to.clone_from(&spec.to));
+    }
+    let (staying, members): (Vec<Member>, Vec<Member>) = past.members.into_iter().partition(|own| own.to.is_empty());
+    if members.is_empty() {
+        let what: String = format!("no later revision of {} has started on any PVC", workload.title);
+        return Err(refusal(Kind::Precondition, what, "`kubectl rollout undo` is enough"));
+    }
+    require_sole_user(workload)?;
+    workload.set_template(template, true).await?;
+    plan.reverts = Group { pass, members }.plan().await?;
+    plan.reverts.extend(staying.into_iter().map(|own| ClaimRevert {
+        claim: own.claim,
+        volume: own.volume.name,
+        ..ClaimRevert::default()
+    }));
+    plan.reverts.sort_by(|one, other| one.claim.cmp(&other.claim));
+    plan.warnings.extend(warnings(workload, &plan));
+    Ok(plan)
+}
+
+pub(super) fn is_same(one: &RollbackPlan, other: &RollbackPlan) -> bool {
+    let [one, other] = [one, other].map(|plan| {
+        (
+            &plan.current,
+            &plan.revision,
+            Vec::from_iter(plan.reverts.iter().map(|own| (&own.volume, &own.snapshot))),
+        )
+    });
+    one == other
+}
+
+/// Whether the PVCs that the plan leaves as they are still need no revert.
+pub(super) async fn still_covers(pass: &Pass<'_>, workload: &Workload, plan: &RollbackPlan) -> Result<bool, Error> {
+    let is_reverted = |claim: &str| {
+        plan.reverts
+            .iter()
+            .any(|own| own.claim == claim && !own.snapshot.is_empty())
+    };
+    if workload.claims.iter().map(name).all(is_reverted) {
+        return Ok(true);
+    }
+    let past: Past<'_> = Past::read(pass, workload).await?;
+    let Some(revision) = workload.revisions.iter().find(|own| own.name == plan.revision) else {
+        return Ok(false);
+    };
+    let points = history::points(&past.trails, &past.names_of(revision), &past.current.name);
+    Ok(past
+        .members
+        .iter()
+        .zip(points)
+        .all(|(own, point)| is_reverted(&own.claim) || point == Ok(None)))
+}
+
+/// What a completed rollback leaves on its workload, so that it is not repeated by accident.
+pub(super) fn annotations(plan: &RollbackPlan) -> Value {
+    match plan.undone.as_str() {
+        "" => json!({}),
+        undone => json!({UNDONE: undone, UNDONE_TO: plan.reverts.iter().map(|own| &own.time).max()}),
+    }
+}

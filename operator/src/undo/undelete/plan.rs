@@ -1,0 +1,226 @@
+//! Plans an undeletion, and finds everything that would refuse it.
+
+use std::collections::BTreeSet;
+
+use cairn_api::units::ByteSize;
+use cairn_client::Kind;
+use serde_json::Value;
+
+use super::choice::{self, note};
+use super::marks::{self, Mark, Origin, handle};
+use super::rebind::objects;
+use super::resource_quota;
+use super::scene::{Scene, is_bound, namespaces, used_bytes};
+use crate::context::Error;
+use crate::crds::{DeletedVolume, Deletions, VolumeUndeleteSpec, VolumeUndeleteStatus};
+use crate::objects::{Objects, is_terminating, items, name, text, uid, uses};
+use crate::pool::bytes;
+use crate::undo::request::{Pass, refusal};
+use crate::undo::reverts;
+
+/// What a status may take of the API server's limit for an object.
+const STATUS_BYTES_MAX: usize = 1_000_000;
+
+/// Needs no engine, and comes before any refusal: an encrypted volume would be gone for good when its pod restarts.
+pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> Result<(), Error> {
+    let all_go: bool = is_terminating(&namespaces(pass).get(&pass.namespace).await?);
+    for claim in Objects::claims(pass.client, &pass.namespace).list().await? {
+        let is_of_pod: bool = items(&claim["metadata"]["ownerReferences"])
+            .iter()
+            .any(|owner| owner["kind"] == "Pod");
+        if (all_go || is_terminating(&claim))
+            && wanted.includes(name(&claim))
+            && !(is_of_pod && wanted.claims.is_empty())
+        {
+            let volume: Value = marks::volumes(pass).get(text(&claim["spec"]["volumeName"])).await?;
+            if is_bound(&volume, &claim) {
+                Mark::or_new(&volume, Origin::Rescued).set(pass, &volume).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a PVC of the same name has, or would get, another volume.
+fn is_taken(scene: &Scene, own: &DeletedVolume) -> bool {
+    let claim: &Value = scene.claim(&own.claim);
+    !claim.is_null() && claim["spec"]["volumeName"] != own.persistent_volume
+}
+
+/// Names every conflict at once, each with the flag that settles it.
+fn require_no_conflict(scene: &Scene, spec: &VolumeUndeleteSpec, found: &[DeletedVolume]) -> Result<(), Error> {
+    let taken = found.iter().filter(|own| !spec.replace && is_taken(scene, own));
+    let foreign: BTreeSet<&str> = choice::foreign(if spec.from.adopt { &[] } else { found }, &scene.namespace);
+    let conflicts: [(BTreeSet<&str>, &str, &str); 3] = [
+        (
+            choice::ambiguous(found),
+            "a PVC was deleted more than once",
+            "choose with --before TIME, --since TIME or --volume VOLUME",
+        ),
+        (
+            taken.map(|own| own.claim.as_str()).collect(),
+            "there is a new PVC of the same name",
+            "add --replace to move the new volumes to the bin",
+        ),
+        (
+            foreign,
+            "an earlier namespace of this name had the PVC",
+            "add --adopt if the namespace's present users may have that data",
+        ),
+    ];
+    let (what, remedies): (Vec<String>, Vec<&str>) = conflicts
+        .into_iter()
+        .filter(|(claims, ..)| !claims.is_empty())
+        .map(|(claims, what, remedy)| (format!("{what} ({})", Vec::from_iter(claims).join(", ")), remedy))
+        .unzip();
+    if what.is_empty() {
+        return Ok(());
+    }
+    Err(refusal(
+        Kind::Conflict,
+        format!("nothing is undeleted: {}", what.join("; ")),
+        format!("{}; or name only the other PVCs", remedies.join("; ")),
+    ))
+}
+
+/// Says what is in the way of a volume.
+async fn describe(pass: &Pass<'_>, scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<String, Error> {
+    let claim: &Value = scene.claim(&own.claim);
+    let state: String = match scene.rival(own) {
+        Some(rival) => format!(
+            "was created again at {}, and holds {} in volume {}",
+            text(&claim["metadata"]["creationTimestamp"]),
+            used_bytes(&reverts::get(pass, handle(rival)).await?)
+                .map_or_else(|| "data".to_owned(), |used| ByteSize(used).to_string()),
+            handle(rival)
+        ),
+        None if is_terminating(claim) => "is Terminating".to_owned(),
+        None => "was created again".to_owned(),
+    };
+    let title = |pod: &Value| match items(&pod["metadata"]["ownerReferences"]) {
+        [] => format!("{} (which nothing creates again)", name(pod)),
+        _ => name(pod).to_owned(),
+    };
+    Ok(
+        match &Vec::from_iter(pods.iter().filter(|pod| uses(pod, &own.claim)).map(title))[..] {
+            [] => format!("PVC {} {state}", own.claim),
+            users => format!(
+                "PVC {} {state}. Undeleting it deletes the pods {}",
+                own.claim,
+                users.join(", ")
+            ),
+        },
+    )
+}
+
+fn check(scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<(), Error> {
+    let (claim, volume): (&Value, &Value) = (scene.claim(&own.claim), scene.volume(&own.persistent_volume));
+    let refuse = |kind: Kind, why: &str, remedy: &str| {
+        Err(refusal(
+            kind,
+            format!("PVC {} cannot be undeleted: {why}", own.claim),
+            remedy,
+        ))
+    };
+    if !note(own).is_object() {
+        let kind: Kind = if is_bound(volume, claim) {
+            Kind::Unavailable
+        } else {
+            Kind::Precondition
+        };
+        let remedy: String = format!(
+            "run `kubectl cairn volume undelete {}`, and write a PersistentVolume for it",
+            own.volume
+        );
+        return refuse(kind, "the operator had not yet noted its settings", &remedy);
+    }
+    if is_taken(scene, own) && claim["spec"]["volumeName"].is_string() && scene.rival(own).is_none() {
+        return refuse(
+            Kind::Conflict,
+            "the new PVC of its name has no Cairn volume, and so no bin",
+            "delete that PVC",
+        );
+    }
+    let requested: Option<u64> = bytes(text(&claim["spec"]["resources"]["requests"]["storage"])).map(i64::unsigned_abs);
+    if is_taken(scene, own) && requested > Some(own.size_bytes) && pods.iter().any(|pod| uses(pod, &own.claim)) {
+        return refuse(
+            Kind::Conflict,
+            "its workload asks for a larger PVC, and could create an empty one again",
+            "scale that to zero first",
+        );
+    }
+    Ok(())
+}
+
+/// Has the API server and the engines admit every change.
+async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Result<(), Error> {
+    let claims: Objects = Objects::claims(pass.client, &pass.namespace).dry_run();
+    let (mut added, mut removed): (Vec<Value>, Vec<Value>) = Default::default();
+    for own in chosen {
+        let [volume, claim]: [Value; 2] = objects(pass, own);
+        marks::volumes(pass).dry_run().create(volume).await?;
+        match scene.claim(&own.claim) {
+            _ if scene.namespace.is_null() => {}
+            Value::Null => claims.create(claim.clone()).await?,
+            present => {
+                claims.delete(present).await?;
+                removed.push(present.clone());
+            }
+        }
+        added.push(claim);
+    }
+    let quotas: Vec<Value> = Objects::new(pass.client, "", "ResourceQuota", Some(&pass.namespace))
+        .list()
+        .await?;
+    if let Some(why) = quotas
+        .iter()
+        .find_map(|quota| resource_quota::exceeded(quota, &added, &removed))
+    {
+        return Err(refusal(
+            Kind::Precondition,
+            format!("nothing is undeleted: {why}"),
+            "have it raised, or name fewer PVCs",
+        ));
+    }
+    scene.undelete(pass, chosen, true).await
+}
+
+/// The status lists the volumes even if the plan is refused.
+pub(super) async fn make(
+    pass: &Pass<'_>,
+    scene: &Scene,
+    spec: &VolumeUndeleteSpec,
+    status: &mut VolumeUndeleteStatus,
+) -> Result<(), Error> {
+    let mut found: Vec<DeletedVolume> = choice::matching(&scene.deleted, &spec.from, &pass.namespace)?;
+    if serde_json::to_vec(&found)?.len() > STATUS_BYTES_MAX {
+        let what: String = format!(
+            "{} deleted PVCs match, whose settings exceed {STATUS_BYTES_MAX} bytes",
+            found.len()
+        );
+        return Err(refusal(
+            Kind::Usage,
+            what,
+            "name some of them, or choose with --since TIME",
+        ));
+    }
+    let pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
+    let mut warnings: BTreeSet<String> = BTreeSet::new();
+    for own in &mut found {
+        let claim: &Value = scene.claim(&own.claim);
+        if is_taken(scene, own) || is_terminating(claim) {
+            own.displaces = Some(uid(claim).to_owned());
+            warnings.insert(describe(pass, scene, own, &pods).await?);
+        }
+    }
+    if scene.namespace.is_null() {
+        warnings.insert(format!(
+            "namespace {} comes back with its labels only: apply its quotas, network policies and role bindings again",
+            pass.namespace
+        ));
+    }
+    (status.volumes, status.warnings) = (found, warnings.into_iter().collect());
+    require_no_conflict(scene, spec, &status.volumes)?;
+    status.volumes.iter().try_for_each(|own| check(scene, own, &pods))?;
+    admit(pass, scene, &status.volumes).await
+}

@@ -1,0 +1,286 @@
+//! Carries an undeletion out.
+//!
+//! The status only says where to look. [`reserve`] checks it against the namespace's own deleted volumes, and marks their
+//! PersistentVolumes. The later steps touch only those with the request's mark.
+
+use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest};
+use cairn_client::{Engines, Kind};
+use serde_json::{Map, Value, json};
+
+use super::choice::{self, REPLACED, note};
+use super::marks::{self, Mark, Origin, handle};
+use super::scene::{Scene, is_bound, namespaces};
+use crate::context::Error;
+use crate::crds::DeletedVolume;
+use crate::field_managers;
+use crate::objects::{Objects, is_terminating, name, text, uid, uses};
+use crate::undo::request::{Pass, refusal};
+use crate::undo::reverts;
+
+/// The PersistentVolume and the PVC.
+pub(super) fn objects(pass: &Pass<'_>, own: &DeletedVolume) -> [Value; 2] {
+    let [mut volume, mut claim]: [Value; 2] =
+        cairn_backup::claims::objects(&note(own), (&pass.namespace, &own.claim), &own.volume, own.size_bytes);
+    volume["metadata"]["name"] = json!(own.persistent_volume);
+    claim["spec"]["volumeName"] = json!(own.persistent_volume);
+    [volume, claim]
+}
+
+fn conflict(own: &DeletedVolume, why: &str) -> Error {
+    refusal(
+        Kind::Conflict,
+        format!("PVC {} was not undeleted: {why}", own.claim),
+        "repeat the command",
+    )
+}
+
+/// Gives each volume a PersistentVolume that no PVC can bind yet, and takes the volumes out of the bin.
+pub(super) async fn reserve(pass: &Pass<'_>, scene: &Scene, planned: &[DeletedVolume]) -> Result<(), Error> {
+    let mut chosen: Vec<DeletedVolume> = Vec::new();
+    for own in planned {
+        let is_it =
+            |found: &&DeletedVolume| found.id == own.id && chosen.iter().all(|other| other.claim != found.claim);
+        let found: &DeletedVolume = scene
+            .deleted
+            .iter()
+            .find(is_it)
+            .ok_or_else(|| conflict(own, "its volume is no longer in the bin"))?;
+        chosen.push(found.clone());
+    }
+    if scene.namespace.is_null() {
+        namespaces(pass)
+            .create(choice::namespace_object(&chosen, &pass.namespace))
+            .await?;
+        pass.changed("created", "the namespace");
+    }
+    for own in &chosen {
+        let mark = |volume: &Value, origin: Origin| Mark {
+            request: Some(pass.uid.clone()),
+            replaces: scene.rival(own).map(|rival| name(rival).to_owned()),
+            ..Mark::or_new(volume, origin)
+        };
+        if scene.volume(&own.persistent_volume).is_null() {
+            let [mut volume, _]: [Value; 2] = objects(pass, own);
+            volume["spec"]["claimRef"]["uid"] = json!(pass.uid);
+            marks::volumes(pass)
+                .create(mark(&volume, Origin::Bin).on(volume))
+                .await?;
+            pass.changed("created", &own.volume);
+        }
+        let volume: Value = marks::volumes(pass).get(&own.persistent_volume).await?;
+        let reference: &Value = &volume["spec"]["claimRef"];
+        if handle(&volume) != own.volume || reference["namespace"] != pass.namespace || reference["name"] != own.claim {
+            return Err(conflict(own, "another PersistentVolume has the name of its volume"));
+        }
+        mark(&volume, Origin::Rescued).set(pass, &volume).await?;
+        if let Some(rival) = scene.rival(own) {
+            Mark {
+                origin: Origin::Replaced,
+                replaces: None,
+                ..mark(rival, Origin::Replaced)
+            }
+            .set(pass, rival)
+            .await?;
+        }
+    }
+    scene.undelete(pass, &chosen, false).await
+}
+
+/// A planned volume's objects as they are now.
+struct Pair {
+    mark: Mark,
+    volume: Value,
+    claim: Value,
+}
+
+impl Pair {
+    /// `None` unless the PersistentVolume has the request's mark.
+    async fn read(pass: &Pass<'_>, volume: &str) -> Result<Option<Self>, Error> {
+        let volume: Value = marks::volumes(pass).get(volume).await?;
+        let Some(mark) = Mark::own(pass, &volume) else {
+            return Ok(None);
+        };
+        let claim: Value = Objects::claims(pass.client, &pass.namespace)
+            .get(text(&volume["spec"]["claimRef"]["name"]))
+            .await?;
+        Ok(Some(Self { mark, volume, claim }))
+    }
+
+    fn is_bound(&self) -> bool {
+        is_bound(&self.volume, &self.claim) && !is_terminating(&self.claim)
+    }
+}
+
+/// Returns what it waits for. Each stage is complete for all PVCs before the next, so no pod starts with some old and some new volumes.
+pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<Option<String>, Error> {
+    let (claims, pods): (Objects, Objects) = (
+        Objects::claims(pass.client, &pass.namespace),
+        Objects::pods(pass.client, &pass.namespace),
+    );
+    let namespace: Value = namespaces(pass).get(&pass.namespace).await?;
+    let mut open: Vec<(&DeletedVolume, Pair)> = Vec::new();
+    for own in planned {
+        let found: Option<Pair> = Pair::read(pass, &own.persistent_volume)
+            .await?
+            .filter(|pair| pair.mark.origin != Origin::Replaced);
+        let pair: Pair = found.ok_or_else(|| {
+            conflict(
+                own,
+                "its PersistentVolume was deleted, or another request has taken it over",
+            )
+        })?;
+        let is_displaced: bool = is_terminating(&pair.claim) || own.displaces.as_deref() == Some(uid(&pair.claim));
+        if namespace.is_null() || is_terminating(&namespace) {
+            return Err(conflict(own, "its namespace was deleted meanwhile"));
+        } else if !is_displaced && !["", &own.persistent_volume].contains(&text(&pair.claim["spec"]["volumeName"])) {
+            return Err(conflict(own, "a new PVC of its name has got another volume"));
+        } else if !pair.is_bound() || pair.claim["status"]["phase"] != "Bound" {
+            open.push((own, pair));
+        }
+    }
+    let waiting: Option<String> = open.first().map(|(own, pair)| match is_terminating(&pair.claim) {
+        true => format!("the former PVC {} is still Terminating", own.claim),
+        false => format!("PVC {} is not bound yet", own.claim),
+    });
+    open.retain(|(_, pair)| !pair.is_bound());
+    for (own, pair) in &open {
+        if pair.volume["spec"]["claimRef"]["uid"].is_string() {
+            marks::volumes(pass)
+                .patch(
+                    &pair.volume,
+                    json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}),
+                )
+                .await?;
+            pass.changed("offered", &own.claim);
+        }
+    }
+    for (own, pair) in &open {
+        if !is_terminating(&pair.claim) && own.displaces.as_deref() == Some(uid(&pair.claim)) {
+            claims.delete(&pair.claim).await?;
+            pass.changed("deleted", &own.claim);
+        }
+    }
+    for pod in pods.list().await? {
+        let holds = |(own, pair): &(&DeletedVolume, Pair)| {
+            own.displaces.is_some() && is_terminating(&pair.claim) && uses(&pod, &own.claim)
+        };
+        if pod["spec"]["nodeName"].is_string() && !is_terminating(&pod) && open.iter().any(holds) {
+            pods.delete(&pod).await?;
+            pass.changed("deleted", name(&pod));
+        }
+    }
+    for (own, pair) in &open {
+        if pair.claim.is_null() {
+            let [_, claim]: [Value; 2] = objects(pass, own);
+            claims.create(claim).await?;
+            pass.changed("created", &own.claim);
+        }
+    }
+    Ok(waiting)
+}
+
+/// Moves a volume to the bin, also one that would bypass it, and deletes its PersistentVolume.
+async fn discard(pass: &Pass<'_>, pair: &Pair) -> Result<(), Error> {
+    let volume: &str = handle(&pair.volume);
+    match reverts::get(pass, volume).await {
+        Err(failure) if failure.kind == Kind::NotFound => {}
+        found => {
+            if let Ok(Value::Object(mut noted)) = serde_json::from_str(&found?.claim_manifest) {
+                if pair.mark.origin == Origin::Replaced {
+                    noted.insert(REPLACED.to_owned(), json!(true));
+                }
+                if let Some(Value::Object(spec)) = noted.get_mut("spec") {
+                    spec.insert("persistentVolumeReclaimPolicy".to_owned(), json!(pair.mark.policy));
+                }
+                let claim_manifest: Option<String> = crate::volume::bin::fitted(noted);
+                reverts::protect(
+                    &pass.engines().await?,
+                    ProtectVolumeRequest {
+                        name: volume.to_owned(),
+                        claim_manifest,
+                        ..Default::default()
+                    },
+                )
+                .await?;
+            }
+            let request: DeleteVolumeRequest = DeleteVolumeRequest {
+                name: volume.to_owned(),
+                keep_snapshots: true,
+                ..Default::default()
+            };
+            let engines: Engines = pass.engines().await?;
+            engines
+                .call("cannot move a volume to the bin yet", async move |client| {
+                    client.bin_volume(request.clone()).await
+                })
+                .await?;
+            pass.changed("binned", volume);
+        }
+    }
+    marks::volumes(pass).delete(&pair.volume).await
+}
+
+/// A PVC that its workload has created lacks what was added to its predecessor later.
+async fn complete_metadata(pass: &Pass<'_>, own: &DeletedVolume, claim: &Value) -> Result<(), Error> {
+    let [labels, annotations]: [Map<String, Value>; 2] = ["labels", "annotations"].map(|map| {
+        let mut missing: Map<String, Value> = note(own)[map].as_object().cloned().unwrap_or_default();
+        missing.retain(|key, _| claim["metadata"][map][key].is_null());
+        missing
+    });
+    let claims: Objects = Objects::claims(pass.client, &pass.namespace);
+    claims
+        .patch(
+            claim,
+            json!({"metadata": {"labels": labels, "annotations": annotations}}),
+        )
+        .await?;
+    field_managers::release(&claims, name(claim)).await
+}
+
+/// Completes what is bound, and takes the rest back. A volume that has never been in the bin stays retained for another request.
+pub(super) async fn finish(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<(), Error> {
+    for own in planned {
+        let Some(mut pair) = Pair::read(pass, &own.persistent_volume)
+            .await?
+            .filter(|pair| pair.mark.origin != Origin::Replaced)
+        else {
+            continue;
+        };
+        if !pair.volume["spec"]["claimRef"]["uid"].is_string() {
+            // No later PVC or namespace of the same name may get it.
+            pair.volume = marks::volumes(pass)
+                .patch(&pair.volume, json!({"spec": {"claimRef": {"uid": pass.uid}}}))
+                .await?;
+        }
+        match Pair::read(pass, pair.mark.replaces.as_deref().unwrap_or_default()).await? {
+            None => {}
+            Some(rival) if rival.is_bound() || !rival.mark.deletes() => rival.mark.remove(pass, &rival.volume).await?,
+            Some(rival) if pair.is_bound() => discard(pass, &rival).await?,
+            Some(rival) => {
+                Mark {
+                    origin: Origin::Rescued,
+                    request: None,
+                    ..rival.mark
+                }
+                .set(pass, &rival.volume)
+                .await?
+            }
+        }
+        if pair.is_bound() {
+            complete_metadata(pass, own, &pair.claim).await?;
+            pair.mark.remove(pass, &pair.volume).await?;
+        } else if pair.mark.origin == Origin::Bin && !is_bound(&pair.volume, &pair.claim) {
+            // A PVC that waits for it by name binds with the next request.
+            discard(pass, &pair).await?;
+        } else {
+            Mark {
+                request: None,
+                replaces: None,
+                ..pair.mark
+            }
+            .set(pass, &pair.volume)
+            .await?;
+        }
+    }
+    Ok(())
+}
