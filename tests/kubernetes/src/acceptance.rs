@@ -17,7 +17,7 @@ use crate::scenarios::report::Report;
 use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
-    Hardware, NODES, alerts, backups, begin_with, claims, directories, drains, end, faults, getting_started, image_of,
+    Hardware, NODES, alerts, backups, begin, claims, directories, drains, end, faults, getting_started, image_of,
     installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin, pool_upgrades, real_node, removal,
     requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
 };
@@ -68,7 +68,7 @@ pub(crate) struct Options {
     /// Only ReadWriteMany volumes and an iSCSI export. No other run has them.
     #[arg(long, group = "only", conflicts_with = "short")]
     shared_only: bool,
-    /// Only the bin, reverts, rollbacks, hooks, branches and copies. No other run has them.
+    /// Only the bin, reverts, rollbacks, hooks, branches, copies and the isolation of tenants. No other run has them.
     #[arg(long, group = "only", conflicts_with = "short")]
     undo_only: bool,
     /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
@@ -156,6 +156,12 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let mut images: Vec<PathBuf> = vec![image_of(profile, options.image.as_deref())?];
     let shares: bool = options.shared_only || options.real_node_only;
     images.extend(shares.then(|| shared_filesystem::image(profile)).transpose()?);
+    images.extend(
+        options
+            .undo_only
+            .then(crate::cluster::images::write_postgres)
+            .transpose()?,
+    );
     let hardware: Hardware = match (has_real_node, options.directories_only) {
         (true, _) => Hardware::RealNode,
         (_, true) => Hardware::NoSpareDisks,
@@ -164,7 +170,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let mut report = Report::default();
     let parts: Vec<(u8, Part)> = parts(options);
     for (number, (nodes, part)) in (1..).zip(&parts) {
-        let cluster: Cluster = begin_with(dir, *nodes, hardware, images.clone())?;
+        let cluster: Cluster = begin(dir, *nodes, hardware, images.clone())?;
         let result: Result<()> = part(&cluster, options, &mut report);
         report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
         let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();

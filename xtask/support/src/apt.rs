@@ -281,6 +281,14 @@ pub fn initiator() -> Result<PathBuf> {
     )
 }
 
+/// The root below which PostgreSQL is installed, or else unpacked.
+pub fn postgres_root() -> Result<PathBuf> {
+    if Path::new("/usr/lib/postgresql").exists() {
+        return Ok("/".into());
+    }
+    unpack_all("postgresql", &["postgresql"])
+}
+
 /// A folder with packages and the dependencies that this machine lacks. They are not installed, because they would start daemons.
 pub fn unpack_all(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let dir: PathBuf = target_dir().join(name);

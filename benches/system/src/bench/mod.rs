@@ -201,14 +201,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))
 }
 
-/// The root below which PostgreSQL is installed, or else unpacked.
-fn postgres_root() -> Result<PathBuf> {
-    if Path::new("/usr/lib/postgresql").exists() {
-        return Ok("/".into());
-    }
-    apt::unpack_all("postgresql", &["postgresql"])
-}
-
 /// A file of random bytes, written before the measurement so that no block of it is still to be allocated.
 fn write_file(path: &Path, bytes: u64) -> Result<()> {
     let size = format!("--size={bytes}");

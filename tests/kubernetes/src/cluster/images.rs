@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_release::image;
 use cairn_release::oci::{Image, Layer};
+use cairn_support::{apt, target_dir};
 use cairn_tests::Tool;
 
 use super::settings::PAUSE;
@@ -69,6 +70,59 @@ pub(crate) fn write_suite(dir: &Path, agnhost: &Path) -> Result<[PathBuf; 2]> {
     };
     image.write(&paths[0])?;
     Ok(paths)
+}
+
+/// Writes the image `postgres:test`, with Debian's PostgreSQL in `/postgres`, and says where it is.
+pub(crate) fn write_postgres() -> Result<PathBuf> {
+    let root: PathBuf = apt::postgres_root()?;
+    let list = |line: &str| {
+        Tool::new("sh")
+            .args(["-ec", line])
+            .dir(&root)
+            .ok()
+            .map(|ran| ran.stdout)
+    };
+    let mut layer: Layer = busybox()?;
+    let home: String = list("ls -d usr/lib/postgresql/* | tail -1")?.trim().to_owned();
+    let programs: String = [
+        "bin/initdb",
+        "bin/postgres",
+        "bin/pg_ctl",
+        "bin/psql",
+        "lib/plpgsql.so",
+        "lib/dict_snowball.so",
+    ]
+    .map(|file| format!("{home}/{file}"))
+    .join(" ");
+    for file in list(&format!(
+        "find -L {programs} usr/share/postgresql -type f ! -path '*/man/*'"
+    ))?
+    .lines()
+    {
+        layer.program(file, root.join(file));
+    }
+    let needed: String = list(&format!(
+        "LD_LIBRARY_PATH=$PWD/usr/lib/$(uname -m)-linux-gnu ldd {programs}"
+    ))?;
+    for line in needed.lines() {
+        match Vec::from_iter(line.split_whitespace())[..] {
+            [name, "=>", path, _] => layer.program(format!("usr/lib/{name}"), path),
+            [loader, _] if loader.starts_with('/') => layer.program(&loader[1..], loader),
+            _ => {}
+        }
+    }
+    layer.link("postgres", format!("/{home}/bin"));
+    layer.text("etc/passwd", "postgres:x:999:999::/tmp:/bin/sh\n");
+    layer.dir("var/run/postgresql", 0o1777);
+    layer.dir("usr/share/zoneinfo", 0o755);
+    let image: Image = Image {
+        names: vec!["docker.io/library/postgres:test".to_owned()],
+        entrypoint: vec!["/bin/sh".to_owned()],
+        labels: Vec::new(),
+        layers: vec![layer],
+    };
+    let path: PathBuf = target_dir().join("cairn-image-postgres.tar");
+    image.write(&path).map(|_| path)
 }
 
 /// Writes the images that every cluster has, and says where they are.

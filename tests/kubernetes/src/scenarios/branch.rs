@@ -27,6 +27,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         format!("--snapshot {snapshot} --as early"),
         format!("--backup {backup} --as saved"),
     ];
+    typed(cluster, "annotate pvc log cnpg.io/nodeSerial=1")?;
     refused("", "no VolumeGrant")?;
     grant(cluster, "staging", &json!({"to": ["default", "staging"]}))?;
     refused(&restores[0], "no VolumeGrant")?;
@@ -39,6 +40,10 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         println!("{}", run(cluster, &format!("{branch} {flags}"))?);
     }
     refused("", "already exists")?;
+    run(
+        cluster,
+        "kubectl get pvc -n staging log -o yaml | grep cnpg.io/nodeSerial",
+    )?;
     let expected: [(&str, &str); 4] = [
         ("tables", "busy"),
         ("log", "log"),

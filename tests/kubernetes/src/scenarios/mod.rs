@@ -1,5 +1,6 @@
 //! What is done to Cairn on a cluster, one scenario a file, and the cluster that the scenarios run on.
 
+pub(crate) mod accidents;
 pub(crate) mod alerts;
 pub(crate) mod backups;
 mod branch;
@@ -41,6 +42,7 @@ pub(crate) mod snapshots;
 pub(crate) mod stall;
 mod standby;
 pub(crate) mod teams;
+mod tenancy;
 pub(crate) mod typing;
 pub(crate) mod undo;
 pub(crate) mod upkeep;
@@ -85,12 +87,8 @@ pub(crate) fn image_of(profile: Profile, named: Option<&Path>) -> Result<PathBuf
     Ok(archive)
 }
 
-/// Starts a cluster whose nodes have the image and spare disks.
-pub(crate) fn begin(dir: &Path, nodes: u8, image: PathBuf) -> Result<Cluster> {
-    begin_with(dir, nodes, Hardware::SpareDisks, vec![image])
-}
-
-pub(crate) fn begin_with(dir: &Path, nodes: u8, hardware: Hardware, images: Vec<PathBuf>) -> Result<Cluster> {
+/// Starts a cluster whose nodes have these images.
+pub(crate) fn begin(dir: &Path, nodes: u8, hardware: Hardware, images: Vec<PathBuf>) -> Result<Cluster> {
     crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
         nodes,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::printed::{run, shows};
 use super::typing::{apply, patiently, typed};
-use super::{backups, branch, hooks, installation, plugin, standby};
+use super::{accidents, backups, branch, hooks, installation, plugin, standby, tenancy};
 use crate::cluster::Cluster;
 
 const SHOP: &str = include_str!("undo.yaml");
@@ -139,12 +139,17 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
                 "hooks.namespaces={default}",
                 "branches.enabled=true",
                 "copies.enabled=true",
+                "undo.enabled=true",
+                "quotas.enforceClasses=true",
+                "quotas.protect=true",
             ],
         )
     })?;
+    accidents::prove(cluster)?;
     let url: String = backups::serve(cluster)?;
     backups::add_target(cluster, "vault", &url)?;
     progress::during("hooks around snapshots and backups", |_| hooks::prove(cluster))?;
+    progress::during("a tenant names another's volumes", |_| tenancy::prove(cluster))?;
     progress::during("a namespace is branched", |_| branch::prove(cluster))?;
     progress::during("failover from another cluster, and failback", |_| {
         standby::prove(cluster, &url)

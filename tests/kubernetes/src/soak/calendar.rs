@@ -2,7 +2,7 @@
 
 use cairn_history::rng::Rng;
 
-use crate::scenarios::pool_upgrades;
+use crate::scenarios::{accidents, pool_upgrades};
 
 /// What happens to machines, one after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub(super) enum Other {
     Entrusted,
     /// `helm upgrade` to another image.
     Upgraded,
+    /// One of the [`accidents`] to a database is undone.
+    Undone,
 }
 
 /// An event and a number for whatever there is to choose.
@@ -85,10 +87,13 @@ const OTHERS: [(Other, u64); 14] = [
 pub(super) fn events(seed: u64, months: u64, is_long: bool) -> (Vec<Entry<Machine>>, Vec<Entry<Other>>) {
     let mut rng = Rng::new(seed);
     let mut machines: Vec<Entry<Machine>> = shuffled(&MACHINES, months, &mut rng);
-    let others: Vec<Entry<Other>> = shuffled(&OTHERS, months, &mut rng);
+    let mut others: Vec<Entry<Other>> = shuffled(&OTHERS, months, &mut rng);
     if is_long {
         for entry in shuffled(&LONG, months, &mut rng) {
             machines.insert(rng.pick(machines.len() + 1), entry);
+        }
+        for entry in shuffled(&[(Other::Undone, accidents::COUNT as u64)], months, &mut rng) {
+            others.insert(rng.pick(others.len() + 1), entry);
         }
     }
     (machines, others)

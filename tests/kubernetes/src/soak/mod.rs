@@ -32,7 +32,7 @@ use crate::cluster::Cluster;
 use crate::cluster::throttle::Throttle;
 use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::{NODES, faults, installation, stall, typing, volumes};
+use crate::scenarios::{Hardware, NODES, faults, installation, plugin, stall, typing, volumes};
 use calendar::{Entry, Machine};
 use release::Release;
 use report::Report;
@@ -78,9 +78,18 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let archive = crate::scenarios::image_for_nodes(options.image.as_deref())?;
     let since: Option<Release> = options.since.as_deref().map(Release::named).transpose()?;
     let first = since.as_ref().map_or(&archive, |since| &since.image);
-    let cluster = crate::scenarios::begin(dir, MACHINES, first.clone())?;
+    let mut images: Vec<PathBuf> = vec![first.clone()];
+    images.extend(
+        (options.months > 0)
+            .then(crate::cluster::images::write_postgres)
+            .transpose()?,
+    );
+    let cluster = crate::scenarios::begin(dir, MACHINES, Hardware::SpareDisks, images)?;
     let mut report = Report::new(options.seed.unwrap_or_else(now), options.months);
     let result: Result<()> = (|| {
+        if options.months > 0 {
+            plugin::install_built(&cluster)?;
+        }
         match &since {
             Some(since) => name_earlier(&cluster, &since.chart, &archive)?,
             None => name_images(&cluster)?,

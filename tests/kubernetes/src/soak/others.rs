@@ -13,7 +13,7 @@ use crate::scenarios::faults::{kill_on, node_of};
 use crate::scenarios::installation::{self, NAMESPACE};
 use crate::scenarios::recorders::{FILES, Recorders};
 use crate::scenarios::typing::{calmly, kubectl};
-use crate::scenarios::{copies, keys, mistakes, nodes};
+use crate::scenarios::{accidents, copies, keys, mistakes, nodes};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 const SERVER: &str = "kube-apiserver";
@@ -22,7 +22,7 @@ const ELSEWHERE: &str = "elsewhere=please:NoSchedule";
 
 /// Whether the event needs nodes that are neither drained nor replaced meanwhile. The other events retry what a node takes with it.
 pub(super) fn needs_its_nodes(entry: Entry<Other>) -> bool {
-    entry.event == Other::Mistaken && mistakes::needs_its_nodes(entry.draw)
+    entry.event == Other::Undone || (entry.event == Other::Mistaken && mistakes::needs_its_nodes(entry.draw))
 }
 
 /// Lets it happen, and returns to what it did.
@@ -49,6 +49,7 @@ pub(super) fn happen(cluster: &Cluster, recorders: &Recorders, entry: Entry<Othe
             mistakes::make(cluster, draw, &|| Ok(()))?;
             mistakes::title(draw).to_owned()
         }
+        Other::Undone => accidents::happen(cluster, draw)?.to_owned(),
         Other::Renewed => {
             keys::reissue(cluster)?;
             String::new()

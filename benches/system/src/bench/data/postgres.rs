@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use cairn_support::apt::postgres_root;
 use cairn_support::{apt, progress};
 use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
 
 use super::{Report, Stage};
-use crate::bench::postgres_root;
 
 const MINUTE_US: i64 = 60_000_000;
 /// One transaction of each of pgbench's clients is unfinished at any instant.

@@ -7,9 +7,9 @@ use std::process::{Child, ExitStatus};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
+use cairn_support::apt::postgres_root;
 use cairn_tests::{Node, wait};
 
-use crate::bench::postgres_root;
 use crate::bench::profile::caps::MIB;
 use crate::bench::profile::pattern::{self, BLOCK_BYTES};
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
+use cairn_support::apt::postgres_root;
 use cairn_support::apt::{self, E2FSPROGS};
 use cairn_tests::command::system;
 use cairn_tests::{Binaries, Node, Tool, wait};
@@ -20,7 +21,6 @@ use super::caps::{MIB, mib};
 use super::network::CLIENT;
 use super::report::Row;
 use super::testbed::{SETUP_LIMIT, Testbed};
-use crate::bench::postgres_root;
 use clients::{COPY_BYTES, Script, Span};
 use steps::Taken;
 
