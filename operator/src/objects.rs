@@ -7,11 +7,12 @@ use kube::api::{
 };
 use serde_json::{Value, json};
 
+use crate::binding;
 use crate::error::Error;
-use crate::{binding, decoding};
 
 /// The field manager of these edits.
 pub(crate) const MANAGER: &str = "cairn";
+const PAGE: u32 = 250;
 
 /// Empty for what is no string.
 pub(crate) fn text(value: &Value) -> &str {
@@ -85,8 +86,20 @@ impl Objects {
     }
 
     pub(crate) async fn list(&self) -> Result<Vec<Value>, Error> {
-        let all: Vec<DynamicObject> = decoding::list(&self.api, &ListParams::default()).await?;
-        Ok(all.iter().map(|own| json!(own)).collect())
+        self.list_where(|_| true).await
+    }
+
+    /// In pages, so that a long list neither fills the memory nor holds up the operator's other work.
+    pub(crate) async fn list_where(&self, is_meant: impl Fn(&Value) -> bool) -> Result<Vec<Value>, Error> {
+        let (mut found, mut params): (Vec<Value>, ListParams) = (Vec::new(), ListParams::default().limit(PAGE));
+        loop {
+            let page = self.api.list(&params).await?;
+            found.extend(page.iter().map(|own| json!(own)).filter(&is_meant));
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                return Ok(found);
+            }
+        }
     }
 
     /// Unless one has its name.
@@ -118,9 +131,19 @@ impl Objects {
 
     /// Never a later object of the same name.
     pub(crate) async fn delete(&self, object: &Value) -> Result<(), Error> {
+        self.delete_at(object, None).await
+    }
+
+    /// Does nothing if the object has changed since it was read.
+    pub(crate) async fn delete_unchanged(&self, object: &Value) -> Result<(), Error> {
+        self.delete_at(object, Some(text(&object["metadata"]["resourceVersion"]).to_owned()))
+            .await
+    }
+
+    async fn delete_at(&self, object: &Value, resource_version: Option<String>) -> Result<(), Error> {
         let this_one: Preconditions = Preconditions {
             uid: Some(uid(object).to_owned()),
-            resource_version: None,
+            resource_version,
         };
         let params: DeleteParams = DeleteParams {
             dry_run: self.is_dry_run,

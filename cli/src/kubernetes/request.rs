@@ -12,7 +12,7 @@ use crate::progress::Waiting;
 
 /// The ClusterRole with what the operator needs, and the binding that the Helm value `undo.enabled` creates.
 const ROLE: &str = "cairn-undo";
-/// The operator deletes this binding when no request is left.
+/// The operator deletes this binding when its requests have ended.
 const LOAN: &str = "cairn-undo-temporary";
 /// How long the operator may take to answer at all, or the API server may be away.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
@@ -33,22 +33,32 @@ fn phase(object: &Value) -> &str {
     object["status"]["progress"]["phase"].as_str().unwrap_or("Planning")
 }
 
-/// Lends the operator its permissions, if the chart has not granted them and the user may. Returns whether it has.
-fn lend(kubectl: &Kubectl) -> bool {
-    let is_needed: bool = kubectl
-        .get(&["clusterrolebinding", ROLE])
-        .is_ok_and(|found| found.is_null());
-    let create = |namespace: String| {
-        let account: String = format!("--serviceaccount={namespace}:cairn-operator");
-        kubectl.run(&["create", "clusterrolebinding", LOAN, "--clusterrole", ROLE, &account])
+/// Lends the operator its permissions for a request, if the chart has not granted them and the user may. If that fails, the request says
+/// what is missing.
+fn lend(kubectl: &Kubectl, request: &Value) {
+    let uid: &str = text(&request["metadata"]["uid"]);
+    let bind = |namespace: String| {
+        let binding: Value = json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+            "metadata": {"name": LOAN, "annotations": {format!("cairn.storage/{uid}"): name(request)}},
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": ROLE},
+            "subjects": [{"kind": "ServiceAccount", "name": "cairn-operator", "namespace": namespace}],
+        });
+        // With a manager of its own, it adds to the annotations of other requests.
+        kubectl.send(
+            &["apply", "--server-side", "--force-conflicts", "--field-manager", uid],
+            &binding,
+        )
     };
-    let is_lent: bool = is_needed && kubectl.own_namespace().and_then(create).is_ok();
-    if is_lent {
+    if kubectl
+        .get(&["clusterrolebinding", ROLE])
+        .is_ok_and(|found| found.is_null())
+        && kubectl.own_namespace().and_then(bind).is_ok()
+    {
         remark(&format!(
             "The operator has the ClusterRole {ROLE} until this request has ended."
         ));
     }
-    is_lent
 }
 
 pub(super) fn warn(warnings: &Value) {
@@ -76,22 +86,19 @@ impl Request {
             kubectl: kubectl.clone(),
             object,
         });
-        if found.is_some() {
+        if let Some(request) = &found {
             remark("Following a request that was made earlier.");
-            lend(kubectl);
+            lend(kubectl, &request.object);
         }
         Ok(found)
     }
 
     pub(super) fn create(kubectl: &Kubectl, kind: &str, subject: &str, spec: &Value) -> Result<Self, CliError> {
         let object: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": kind, "metadata": {"generateName": format!("{subject}-")}, "spec": spec});
-        let is_lent: bool = lend(kubectl);
-        let created: Result<String, CliError> = kubectl.send(&["create", "--output=json"], &object);
-        if is_lent && created.is_err() {
-            kubectl.delete("clusterrolebinding", LOAN)?;
-        }
-        let object: Value = serde_json::from_str(&created?)
+        let created: String = kubectl.send(&["create", "--output=json"], &object)?;
+        let object: Value = serde_json::from_str(&created)
             .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), ""))?;
+        lend(kubectl, &object);
         Ok(Self {
             kubectl: kubectl.clone(),
             object,

@@ -58,7 +58,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndoArgs) -> Result<(), CliError> 
     }
     request.complete().inspect_err(|_| {
         if request.object["status"]["progress"]["phase"] == "Failed" {
-            remark("The workload and all its PVCs are as they were.");
+            remark("No volume is left reverted.");
         }
     })?;
     remark(&format!(

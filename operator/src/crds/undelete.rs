@@ -96,6 +96,9 @@ pub(crate) struct VolumeUndeleteStatus {
     /// What else happens, and what does not come back.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
+    /// The uid of the namespace that gets them.
+    #[serde(default)]
+    pub(crate) owner_uid: String,
 }
 
 /// The volume of a deleted PVC.

@@ -51,7 +51,7 @@ impl Request for VolumeRevert {
                 group.release(RevertStage::Reverted).await.map(|()| None)?,
                 Phase::Succeeded,
             ),
-            Phase::TakingBack => (group.take_back().await?, Phase::Restarting),
+            Phase::TakingBack => (group.take_back().await, Phase::Restarting),
             Phase::Restarting => (
                 group.release(RevertStage::Prepared).await.map(|()| None)?,
                 Phase::Failed,

@@ -10,7 +10,7 @@ use cairn_client::Failure;
 use kube::ResourceExt;
 
 use super::request::all;
-use super::reverts::{delete_snapshots, record, snapshot_names};
+use super::reverts::{delete_snapshots, has_snapshot, record, snapshot_names};
 use crate::context::{Context, Error};
 use crate::crds::{VolumeRevert, WorkloadRollback};
 use crate::engines;
@@ -31,10 +31,10 @@ pub(super) async fn run(context: &Context) {
 fn due(own: &RevertRecord, is_requested: bool, now: u64) -> Option<Vec<String>> {
     let has_expired: bool = (1..=now).contains(&own.expires_unix_s);
     match own.stage() {
-        // Somebody has removed the finalizer, and needs the snapshots to finish by hand.
+        // Somebody has removed the finalizer.
         RevertStage::Reserved => (!is_requested).then(Vec::new),
         // The kept point is needed for another attempt.
-        RevertStage::Prepared if !has_expired && !own.kept.is_empty() => None,
+        RevertStage::Prepared if !has_expired => None,
         _ if is_requested && !has_expired => None,
         _ => Some(
             snapshot_names(&own.uid)
@@ -67,6 +67,19 @@ async fn look(context: &Context) -> Result<(), Error> {
             .iter()
             .filter_map(ResourceExt::uid),
     );
+    // Once a revert has begun, only an administrator can tell whether its volumes fit together.
+    for volume in &volumes {
+        if let Some(own) = volume.reservation().filter(|own| !requests.contains(&own.uid))
+            && has_snapshot(&report.engines(context), &volume.name, &snapshot_names(&own.uid)[0]).await?
+        {
+            tracing::warn!(
+                volume = volume.name,
+                own.request,
+                "a volume stays reserved for a request that is gone"
+            );
+            requests.insert(own.uid.clone());
+        }
+    }
     let mut result: Result<(), Failure> = Ok(());
     for volume in &volumes {
         // A running revert may need the snapshots of the others.

@@ -7,10 +7,12 @@
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
 //! | [`expiry`] | deletes the snapshots that reverts leave |
+//! | [`loan`] | returns lent permissions |
 //! | [`crash`] | ends the process after each change, for tests |
 
 mod crash;
 mod expiry;
+mod loan;
 pub(crate) mod request;
 pub(crate) mod reverts;
 mod rollback;
@@ -35,5 +37,6 @@ pub(crate) async fn run(context: Arc<Context>) {
             request::reconcile::<VolumeUndelete>
         ),
         expiry::run(&context),
+        loan::run(&context.client),
     );
 }

@@ -24,21 +24,19 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use super::crash;
 use crate::conditions::{Finding, State, conditions, news};
 use crate::context::{Context, Error};
-use crate::crds::{Cause, Phase, Progress, VolumeUndelete, WorkloadRollback};
-use crate::objects::Objects;
+use crate::crds::{Cause, Phase, Progress};
 use crate::{decoding, engines, health};
 
 const MANAGER: &str = "cairn-operator-undo";
 const FINALIZER: &str = "cairn.storage/undo";
 /// Velero's label on what it restores, which it does without the status.
 pub(crate) const RESTORED: &str = "velero.io/restore-name";
-/// The ClusterRoleBinding by which an administrator's plugin lends the permissions that the chart has not granted.
-const LOAN: &str = "cairn-undo-temporary";
+
 /// A forgotten request must not strike later.
 const CONFIRMATION_S: u64 = 3600;
 const WAIT_S_MAX: u64 = 600;
-/// A new binding takes a moment to reach every API server.
-const FORBIDDEN_S_MAX: u64 = 5;
+/// The plugin lends permissions just after it has created the request.
+const FORBIDDEN_S_MAX: u64 = 15;
 
 /// The result of a phase's work.
 pub(crate) enum Step {
@@ -59,12 +57,31 @@ pub(crate) struct Pass<'a> {
     /// The namespace of the PVCs.
     pub(crate) namespace: String,
     pub(crate) uid: String,
+    pub(crate) is_deleted: bool,
     /// KIND/NAMESPACE/NAME of the request.
     pub(crate) title: String,
     engines: tokio::sync::OnceCell<Engines>,
 }
 
-impl Pass<'_> {
+impl<'a> Pass<'a> {
+    fn new<K: Request>(context: &'a Context, object: &K) -> Self {
+        Self {
+            context,
+            client: &context.client,
+            phase: object.phase(),
+            namespace: object.target(context),
+            uid: object.uid().unwrap_or_default(),
+            is_deleted: object.meta().deletion_timestamp.is_some(),
+            title: format!(
+                "{}/{}/{}",
+                K::kind(&()),
+                object.namespace().unwrap_or_default(),
+                object.name_any()
+            ),
+            engines: tokio::sync::OnceCell::new(),
+        }
+    }
+
     /// For one call from now.
     pub(crate) async fn engines(&self) -> Result<Engines, Failure> {
         let find = async {
@@ -139,10 +156,7 @@ pub(crate) async fn reconcile<K: Request>(cached: Arc<K>, context: Arc<Context>)
     let mut finalizers: Vec<String> = object.finalizers().to_vec();
     match (object.phase().is_final(), has_finalizer(&object)) {
         (true, false) => return Ok(Action::await_change()),
-        (true, true) => {
-            return_loan(&context.client).await?;
-            finalizers.retain(|own| own != FINALIZER);
-        }
+        (true, true) => finalizers.retain(|own| own != FINALIZER),
         (false, false) if object.meta().deletion_timestamp.is_none() => finalizers.push(FINALIZER.to_owned()),
         (false, _) => return Box::pin(advance(&context, &api, &object)).await,
     }
@@ -154,24 +168,6 @@ pub(crate) async fn reconcile<K: Request>(cached: Arc<K>, context: Arc<Context>)
 
 pub(super) async fn all<K: Request>(client: &Client) -> kube::Result<Vec<K>> {
     decoding::list(&Api::all(client.clone()), &ListParams::default()).await
-}
-
-async fn return_loan(client: &Client) -> Result<(), Error> {
-    let bindings: Objects = Objects::new(client, "rbac.authorization.k8s.io", "ClusterRoleBinding", None);
-    let loan: Value = bindings.get(LOAN).await?;
-    if !loan.is_null()
-        && all::<WorkloadRollback>(client)
-            .await?
-            .iter()
-            .all(|own| own.phase().is_final())
-        && all::<VolumeUndelete>(client)
-            .await?
-            .iter()
-            .all(|own| own.phase().is_final())
-    {
-        bindings.delete(&loan).await?;
-    }
-    Ok(())
 }
 
 /// Where a refusal leads; `None` if there is no way back, and the phase is tried until it works.
@@ -251,20 +247,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
         ..Progress::default()
     });
     let (phase, age_s): (Phase, u64) = (progress.phase, now_unix_s().saturating_sub(progress.since));
-    let pass: Pass<'_> = Pass {
-        context,
-        client: &context.client,
-        phase,
-        namespace: object.target(context),
-        uid: object.uid().unwrap_or_default(),
-        title: format!(
-            "{}/{}/{}",
-            K::kind(&()),
-            object.namespace().unwrap_or_default(),
-            object.name_any()
-        ),
-        engines: tokio::sync::OnceCell::new(),
-    };
+    let pass: Pass<'_> = Pass::new(context, object);
     let result: Result<Step, Error> = match veto(object, phase, age_s) {
         Some(why) => Err(refusal(Kind::Conflict, why, "")),
         None => object.step(&pass, &mut status).await,

@@ -4,8 +4,8 @@
 //! are taken back. A revert is identified by its undo snapshot, which is named after the request's uid, so none begins twice.
 
 use cairn_api::control::{
-    AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetVolumeRequest, ProtectVolumeRequest,
-    RevertPlan, RevertProgress, RevertRecord, RevertStage, Volume,
+    AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetSnapshotRequest, GetVolumeRequest,
+    ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Volume,
 };
 use cairn_api::history::{REVERT_HOLDER, UNDO_PREFIX};
 use cairn_backup::{now_unix_s, time_text};
@@ -53,6 +53,22 @@ pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> 
         client.get_volume(request.clone()).await
     });
     Ok(found.await?.into_inner())
+}
+
+pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<bool, Failure> {
+    let request: GetSnapshotRequest = GetSnapshotRequest {
+        volume: volume.to_owned(),
+        name: name.to_owned(),
+    };
+    match engines
+        .call("cannot read a snapshot", async move |client| {
+            client.get_snapshot(request.clone()).await
+        })
+        .await
+    {
+        Err(failure) if failure.kind == Kind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    }
 }
 
 pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) -> Result<(), Failure> {
@@ -113,6 +129,49 @@ impl Member {
         })
     }
 
+    /// A volume whose PVC is gone, if it has this request's record.
+    async fn recorded(pass: &Pass<'_>, own: &ClaimRevert) -> Result<Option<Self>, Failure> {
+        let volume: Volume = match get(pass, &own.volume).await {
+            Err(failure) if matches!(failure.kind, Kind::NotFound | Kind::Usage) => return Ok(None),
+            found => found?,
+        };
+        Ok(Some(Self {
+            claim: own.claim.clone(),
+            volume,
+            to: own.snapshot.clone(),
+        })
+        .filter(|member| member.record(pass).is_some()))
+    }
+
+    /// A cancellation may come too late, so a revert to the undo snapshot always follows it.
+    async fn take_back(&self, pass: &Pass<'_>) -> Result<Option<String>, Failure> {
+        let ([undo, back], name): ([String; 2], &str) = (snapshot_names(&pass.uid), &self.volume.name);
+        if let Some(progress) = self.progress(pass, &back).await? {
+            return Ok(self.unfinished(&progress));
+        }
+        if !has_snapshot(&pass.engines().await?, name, &undo).await? {
+            return Ok(None);
+        }
+        if self.volume.attached_to != REVERT_HOLDER {
+            return Ok(self.unfinished(&self.begin(pass, &undo, &back).await?));
+        }
+        let cancelling: String = format!("the revert of PVC {} is being cancelled", self.claim);
+        let (engines, request): (Engines, CancelRevertRequest) = (
+            pass.engines().await?,
+            CancelRevertRequest {
+                name: name.to_owned(),
+                recorded: false,
+            },
+        );
+        engines
+            .call(&cancelling, async move |client| {
+                client.cancel_revert(request.clone()).await
+            })
+            .await?;
+        pass.changed("cancelled", &self.claim);
+        Ok(Some(cancelling))
+    }
+
     async fn plan(&self, pass: &Pass<'_>) -> Result<RevertPlan, Failure> {
         let time: Option<u64> = cairn_backup::parse_instant(&self.to).ok();
         let plan: Result<RevertPlan, Failure> =
@@ -162,12 +221,14 @@ pub(crate) struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Of the PVCs that a status plans to revert. One that is gone is an error if `needs_all`, and is left out otherwise.
+    /// Of the PVCs that a status plans to revert. One that is gone is an error if `needs_all`.
     pub(crate) async fn of(pass: &'a Pass<'a>, reverts: &[ClaimRevert], needs_all: bool) -> Result<Self, Error> {
         let mut members: Vec<Member> = Vec::new();
         for own in reverts.iter().filter(|own| !own.snapshot.is_empty()) {
             match Member::find(pass, &own.claim, &own.volume, &own.snapshot).await {
-                Err(Error::Engine(failure)) if failure.kind == Kind::NotFound && !needs_all => {}
+                Err(Error::Engine(failure)) if failure.kind == Kind::NotFound && !needs_all => {
+                    members.extend(Member::recorded(pass, own).await?);
+                }
                 found => members.push(found?),
             }
         }
@@ -282,7 +343,13 @@ impl<'a> Group<'a> {
                     )
                     .await?;
                 }
-                self.set_stage(member, old.clone(), stage).await?;
+                // An abort that comes too late must not also cost the replaced data.
+                let next: RevertStage = if self.pass.is_deleted {
+                    RevertStage::Prepared
+                } else {
+                    stage
+                };
+                self.set_stage(member, old.clone(), next).await?;
             }
         }
         Ok(())
@@ -310,37 +377,15 @@ impl<'a> Group<'a> {
         Ok(waiting)
     }
 
-    /// Cancels the reverts that are running, and reverts those that are complete to their undo snapshots.
-    pub(crate) async fn take_back(&self) -> Result<Option<String>, Error> {
-        let ([undo, back], mut waiting): ([String; 2], Option<String>) = (snapshot_names(&self.pass.uid), None);
+    /// Gives each volume its earlier content. One that has to wait does not hold up the others.
+    pub(crate) async fn take_back(&self) -> Option<String> {
+        let mut waiting: Option<String> = None;
         for member in &self.members {
-            let cancelling: String = format!("the revert of PVC {} is being cancelled", member.claim);
-            let own: Option<String> = match (
-                member.progress(self.pass, &undo).await?,
-                member.progress(self.pass, &back).await?,
-            ) {
-                (_, Some(progress)) => member.unfinished(&progress),
-                (Some(progress), None) if progress.done => {
-                    member.unfinished(&member.begin(self.pass, &undo, &back).await?)
-                }
-                (Some(_), None) => {
-                    let request: CancelRevertRequest = CancelRevertRequest {
-                        name: member.volume.name.clone(),
-                        recorded: false,
-                    };
-                    let engines: Engines = self.pass.engines().await?;
-                    engines
-                        .call(&cancelling, async move |client| {
-                            client.cancel_revert(request.clone()).await
-                        })
-                        .await?;
-                    self.pass.changed("cancelled", &member.claim);
-                    Some(cancelling)
-                }
-                (None, None) => (member.volume.attached_to == REVERT_HOLDER).then_some(cancelling),
-            };
-            waiting = waiting.or(own);
+            waiting = waiting.or(member
+                .take_back(self.pass)
+                .await
+                .unwrap_or_else(|failure| Some(failure.what)));
         }
-        Ok(waiting)
+        waiting
     }
 }

@@ -42,6 +42,13 @@ impl Trail {
         &self.changes[self.changes.iter().rposition(leaves).unwrap_or(self.changes.len())..]
     }
 
+    /// Whether one of these revisions has started at that point or later.
+    pub(super) fn has_run(&self, revisions: &[&str], since: u64) -> bool {
+        self.changes
+            .iter()
+            .any(|own| own.point >= since && revisions.contains(&own.to.as_str()))
+    }
+
     fn point(&self, target: &[&str], current: &str, latest: u64) -> Result<Option<u64>, Doubt> {
         let tail: &[RevisionChange] = self.since_leaving(target);
         let is_there: bool = target.contains(&self.revision.as_str());

@@ -18,6 +18,7 @@ use super::reverts::{Group, KEEP_DAYS};
 use crate::context::Error;
 use crate::crds::{Phase, Progress, RollbackPlan, WorkloadRollback, WorkloadRollbackStatus};
 use crate::decoding;
+use crate::objects::name;
 
 impl Request for WorkloadRollback {
     type Status = WorkloadRollbackStatus;
@@ -58,7 +59,7 @@ impl Request for WorkloadRollback {
                     .map(|()| Step::Next(Phase::Succeeded));
             }
             Phase::TakingBack => (
-                Group::of(pass, &plan.reverts, false).await?.take_back().await?,
+                Group::of(pass, &plan.reverts, false).await?.take_back().await,
                 Phase::Restarting,
             ),
             Phase::Restarting => {
@@ -134,7 +135,7 @@ async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -
     group.reserve().await?;
     let waiting: Option<String> = workload.stop(pass).await?.or_else(|| group.attached());
     // The rollout may have reached another PVC meanwhile.
-    if waiting.is_none() && !plan::still_covers(pass, &workload, plan).await? {
+    if waiting.is_none() && !plan::still_covers(pass, &workload, plan, object.spec.to.is_empty()).await? {
         return Err(changed(&workload));
     }
     Ok(waiting)
@@ -143,7 +144,7 @@ async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -
 /// A deployment tool may have scaled the workload up meanwhile. Its pods could not attach their volumes, and go before the reservation does.
 async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
     let workload: Workload = Workload::find(pass, &object.spec).await?;
-    let is_aborted: bool = object.metadata.deletion_timestamp.is_some();
+    let is_aborted: bool = pass.is_deleted;
     if !plan.revision.is_empty() {
         let found = workload.revisions.iter().find(|own| own.name == plan.revision);
         let template: &Value = &found.ok_or_else(|| changed(&workload))?.template;
@@ -180,6 +181,16 @@ async fn start(
     };
     match Workload::find(pass, &object.spec).await {
         Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => Ok(()),
-        found => found?.start(pass, plan.replicas, &annotations).await,
+        found => {
+            let workload: Workload = found?;
+            // It would get an empty PVC beside its others.
+            let is_whole: bool = plan
+                .reverts
+                .iter()
+                .all(|own| workload.claims.iter().any(|claim| name(claim) == own.claim));
+            workload
+                .start(pass, if is_whole { plan.replicas } else { 0 }, &annotations)
+                .await
+        }
     }
 }

@@ -183,6 +183,50 @@ impl<'a> Past<'a> {
         Ok(Some(target))
     }
 
+    /// Tells each member where it goes back to, unless it stays.
+    fn choose_moments(
+        &mut self,
+        spec: &WorkloadRollbackSpec,
+        target: Option<&Revision>,
+        plan: &mut RollbackPlan,
+    ) -> Result<(), Error> {
+        let Some(revision) = target.filter(|_| spec.to.is_empty()) else {
+            // The undo snapshot of an earlier rollback is only on the PVCs which that has reverted.
+            let took_part = |member: &Member| {
+                member
+                    .volume
+                    .reverts
+                    .iter()
+                    .any(|own| snapshot_names(&own.uid)[0] == spec.to)
+            };
+            let is_undo: bool = self.members.iter().any(took_part);
+            self.members
+                .iter_mut()
+                .filter(|own| !is_undo || took_part(own))
+                .for_each(|own| own.to.clone_from(&spec.to));
+            return Ok(());
+        };
+        let points: Vec<Option<u64>> = self.points(revision)?;
+        let undone = self.workload.revisions.iter().filter(|own| own.name == plan.undone);
+        let undone: Vec<&str> = undone.flat_map(|own| self.names_of(own)).collect();
+        // Otherwise the points are those of an earlier rollout, which nobody has asked for.
+        let has_run: bool = self
+            .trails
+            .iter()
+            .zip(&points)
+            .any(|(trail, point)| point.is_some_and(|since| trail.has_run(&undone, since)));
+        if has_run || !spec.revision.is_empty() {
+            plan.warnings.extend(self.earlier_run(&plan.undone, &points));
+            for (member, point) in self.members.iter_mut().zip(points) {
+                member.to = point
+                    .and_then(|id| Point::of(SnapshotId(id)))
+                    .map(Point::name)
+                    .unwrap_or_default();
+            }
+        }
+        Ok(())
+    }
+
     /// If the revision that is undone had run before the chosen points, too.
     fn earlier_run(&self, undone: &str, points: &[Option<u64>]) -> Option<String> {
         let runs = self.trails.iter().zip(points).filter_map(|(trail, point)| {
@@ -258,20 +302,7 @@ pub(super) async fn make(
     let template: &Value = target.map_or(present, |own| &own.template);
     (plan.revision, plan.images_after) = (target.map(|own| own.name.clone()).unwrap_or_default(), images(template));
     [plan.undo_snapshot, _] = snapshot_names(&pass.uid);
-    if let Some(revision) = target.filter(|_| spec.to.is_empty()) {
-        let points: Vec<Option<u64>> = past.points(revision)?;
-        plan.warnings.extend(past.earlier_run(&plan.undone, &points));
-        for (member, point) in past.members.iter_mut().zip(points) {
-            member.to = point
-                .and_then(|id| Point::of(SnapshotId(id)))
-                .map(Point::name)
-                .unwrap_or_default();
-        }
-    } else {
-        past.members
-            .iter_mut()
-            .for_each(|member| member.to.clone_from(&spec.to));
-    }
+    past.choose_moments(spec, target, &mut plan)?;
     let (staying, members): (Vec<Member>, Vec<Member>) = past.members.into_iter().partition(|own| own.to.is_empty());
     if members.is_empty() {
         let what: String = format!("no later revision of {} has started on any PVC", workload.title);
@@ -302,11 +333,16 @@ pub(super) fn is_same(one: &RollbackPlan, other: &RollbackPlan) -> bool {
 }
 
 /// Whether the PVCs that the plan leaves as they are still need no revert.
-pub(super) async fn still_covers(pass: &Pass<'_>, workload: &Workload, plan: &RollbackPlan) -> Result<bool, Error> {
+pub(super) async fn still_covers(
+    pass: &Pass<'_>,
+    workload: &Workload,
+    plan: &RollbackPlan,
+    is_by_rollout: bool,
+) -> Result<bool, Error> {
     let is_reverted = |claim: &str| {
         plan.reverts
             .iter()
-            .any(|own| own.claim == claim && !own.snapshot.is_empty())
+            .any(|own| own.claim == claim && !(is_by_rollout && own.snapshot.is_empty()))
     };
     if workload.claims.iter().map(name).all(is_reverted) {
         return Ok(true);

@@ -12,6 +12,8 @@ use crate::undo::request::refusal;
 
 /// The key in the note of a volume that `replace` has moved to the bin. Otherwise a repetition would swap the two back.
 pub(super) const REPLACED: &str = "replaced";
+/// The annotation of a namespace with the uid of the request that has created it again.
+pub(super) const CREATED_FOR: &str = "cairn.storage/undeleted-by";
 
 /// What the operator had noted of its PVC; `Null` if nothing.
 pub(super) fn note(own: &DeletedVolume) -> Value {
@@ -85,9 +87,9 @@ pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeS
 }
 
 /// With the labels that it had last, such as those for Pod Security.
-pub(super) fn namespace_object(found: &[DeletedVolume], name: &str) -> Value {
+pub(super) fn namespace_object(found: &[DeletedVolume], name: &str, request: &str) -> Value {
     let labels: Option<Value> = found.last().map(|own| note(own)["namespaceLabels"].clone());
-    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels, "annotations": {CREATED_FOR: request}}})
 }
 
 #[cfg(test)]
@@ -139,8 +141,8 @@ mod tests {
         );
         assert_eq!(foreign(&all, &Value::Null), ["b"].into());
         assert_eq!(
-            namespace_object(&all, "shop")["metadata"],
-            json!({"name": "shop", "labels": {"team": "new"}})
+            namespace_object(&all, "shop", "")["metadata"]["labels"],
+            json!({"team": "new"})
         );
     }
 }

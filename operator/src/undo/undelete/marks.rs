@@ -1,5 +1,6 @@
 //! What an undeletion records on PersistentVolumes, which no tenant can write. A marked volume is retained.
 
+use cairn_api::control::Volume;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -32,6 +33,8 @@ pub(super) struct Mark {
     pub(super) request: Option<String>,
     /// The PersistentVolume that gives way to it.
     pub(super) replaces: Option<String>,
+    /// The id of the volume in the bin. Until that is undeleted, another tenant's may have its name.
+    pub(super) binned_id: Option<u64>,
 }
 
 pub(super) fn volumes(pass: &Pass<'_>) -> Objects {
@@ -60,7 +63,12 @@ impl Mark {
             unix_s: cairn_backup::now_unix_s(),
             request: None,
             replaces: None,
+            binned_id: None,
         })
+    }
+
+    pub(super) fn is_for(&self, volume: &Volume) -> bool {
+        self.binned_id.is_none_or(|id| id == volume.volume_id)
     }
 
     /// Whether the volume goes with its PVC.

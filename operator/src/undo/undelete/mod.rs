@@ -13,11 +13,13 @@ mod scene;
 use cairn_client::Kind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
+use serde_json::Value;
 
-use self::scene::Scene;
+use self::scene::{Scene, namespaces};
 use super::request::{Pass, Request, Step, misplaced, refusal};
 use crate::context::{Context, Error};
 use crate::crds::{DeletedVolume, Phase, Progress, VolumeUndelete, VolumeUndeleteStatus};
+use crate::objects::{is_terminating, uid};
 
 /// Whoever can write in Cairn's namespace controls every volume anyway.
 fn is_administrators(object: &VolumeUndelete, context: &Context) -> bool {
@@ -57,6 +59,16 @@ impl Request for VolumeUndelete {
     async fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> Result<Step, Error> {
         let is_trusted: bool = is_administrators(self, pass.context);
         let displaces: bool = status.volumes.iter().any(|own| own.displaces.is_some());
+        if matches!(pass.phase, Phase::Undeleting | Phase::Binding) {
+            let namespace: Value = namespaces(pass).get(&pass.namespace).await?;
+            if is_terminating(&namespace) || (is_trusted && uid(&namespace) != status.owner_uid) {
+                return Err(refusal(
+                    Kind::Conflict,
+                    "the namespace was deleted meanwhile",
+                    "repeat the command",
+                ));
+            }
+        }
         let (waiting, next): (Option<String>, Phase) = match pass.phase {
             Phase::Planned if self.spec.dry_run => return Ok(Step::Wait("this is a dry run".to_owned())),
             Phase::Planned if displaces && !self.spec.confirmed => {
@@ -125,5 +137,13 @@ async fn prepare(object: &VolumeUndelete, pass: &Pass<'_>, status: &mut VolumeUn
             "repeat the command",
         ));
     }
+    if scene.namespace.is_null() {
+        namespaces(pass)
+            .create(choice::namespace_object(&now.volumes, &pass.namespace, &pass.uid))
+            .await?;
+        pass.changed("created", "the namespace");
+        return Ok(Step::Wait("the namespace is created".to_owned()));
+    }
+    uid(&scene.namespace).clone_into(&mut status.owner_uid);
     Ok(Step::Next(Phase::Undeleting))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::units::ByteSize;
 use cairn_client::Kind;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::choice::{self, note};
 use super::marks::{self, Mark, Origin, handle};
@@ -21,6 +21,28 @@ use crate::undo::reverts;
 /// What a status may take of the API server's limit for an object.
 const STATUS_BYTES_MAX: usize = 1_000_000;
 
+/// No PVC binds a PersistentVolume that was deleted, too. So that gives way to a new one for the same volume.
+async fn retain(pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
+    let mark: Mark = Mark::or_new(volume, Origin::Rescued);
+    if !is_terminating(volume) || mark.origin == Origin::Replaced {
+        return mark.set(pass, volume).await;
+    }
+    let metadata: Value =
+        json!({"name": format!("pv-{}", uid(volume)), "annotations": volume["metadata"]["annotations"]});
+    let mut next: Value =
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": volume["spec"]});
+    next["spec"]["claimRef"]["uid"] = json!(pass.uid);
+    marks::volumes(pass).create(mark.on(next)).await?;
+    pass.changed("created", handle(volume));
+    Mark {
+        origin: Origin::Replaced,
+        policy: "Retain".to_owned(),
+        ..mark
+    }
+    .set(pass, volume)
+    .await
+}
+
 /// Needs no engine, and comes before any refusal: an encrypted volume would be gone for good when its pod restarts.
 pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> Result<(), Error> {
     let all_go: bool = is_terminating(&namespaces(pass).get(&pass.namespace).await?);
@@ -34,7 +56,7 @@ pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> R
         {
             let volume: Value = marks::volumes(pass).get(text(&claim["spec"]["volumeName"])).await?;
             if is_bound(&volume, &claim) {
-                Mark::or_new(&volume, Origin::Rescued).set(pass, &volume).await?;
+                retain(pass, &volume).await?;
             }
         }
     }
@@ -44,13 +66,22 @@ pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> R
 /// Whether a PVC of the same name has, or would get, another volume.
 fn is_taken(scene: &Scene, own: &DeletedVolume) -> bool {
     let claim: &Value = scene.claim(&own.claim);
-    !claim.is_null() && claim["spec"]["volumeName"] != own.persistent_volume
+    !claim.is_null()
+        && claim["spec"]["volumeName"] != own.persistent_volume
+        && scene.rival(own).is_none_or(|rival| handle(rival) != own.volume)
 }
 
 /// Names every conflict at once, each with the flag that settles it.
-fn require_no_conflict(scene: &Scene, spec: &VolumeUndeleteSpec, found: &[DeletedVolume]) -> Result<(), Error> {
+fn require_no_conflict(
+    pass: &Pass<'_>,
+    scene: &Scene,
+    spec: &VolumeUndeleteSpec,
+    found: &[DeletedVolume],
+) -> Result<(), Error> {
     let taken = found.iter().filter(|own| !spec.replace && is_taken(scene, own));
-    let foreign: BTreeSet<&str> = choice::foreign(if spec.from.adopt { &[] } else { found }, &scene.namespace);
+    let is_recreated: bool = scene.namespace["metadata"]["annotations"][choice::CREATED_FOR] == pass.uid;
+    let present: &Value = if is_recreated { &Value::Null } else { &scene.namespace };
+    let foreign: BTreeSet<&str> = choice::foreign(if spec.from.adopt { &[] } else { found }, present);
     let conflicts: [(BTreeSet<&str>, &str, &str); 3] = [
         (
             choice::ambiguous(found),
@@ -86,7 +117,7 @@ fn require_no_conflict(scene: &Scene, spec: &VolumeUndeleteSpec, found: &[Delete
 /// Says what is in the way of a volume.
 async fn describe(pass: &Pass<'_>, scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<String, Error> {
     let claim: &Value = scene.claim(&own.claim);
-    let state: String = match scene.rival(own) {
+    let state: String = match scene.rival(own).filter(|_| is_taken(scene, own)) {
         Some(rival) => format!(
             "was created again at {}, and holds {} in volume {}",
             text(&claim["metadata"]["creationTimestamp"]),
@@ -113,7 +144,7 @@ async fn describe(pass: &Pass<'_>, scene: &Scene, own: &DeletedVolume, pods: &[V
     )
 }
 
-fn check(scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<(), Error> {
+fn check(scene: &Scene, own: &DeletedVolume) -> Result<(), Error> {
     let (claim, volume): (&Value, &Value) = (scene.claim(&own.claim), scene.volume(&own.persistent_volume));
     let refuse = |kind: Kind, why: &str, remedy: &str| {
         Err(refusal(
@@ -141,13 +172,58 @@ fn check(scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<(), Error
             "delete that PVC",
         );
     }
-    let requested: Option<u64> = bytes(text(&claim["spec"]["resources"]["requests"]["storage"])).map(i64::unsigned_abs);
-    if is_taken(scene, own) && requested > Some(own.size_bytes) && pods.iter().any(|pod| uses(pod, &own.claim)) {
-        return refuse(
-            Kind::Conflict,
-            "its workload asks for a larger PVC, and could create an empty one again",
-            "scale that to zero first",
-        );
+    Ok(())
+}
+
+/// Whether Kubernetes would bind a PVC with this spec to the PersistentVolume that is reserved for its name.
+fn fits(claim: &Value, volume: &Value) -> bool {
+    bytes(text(&claim["resources"]["requests"]["storage"])) <= bytes(text(&volume["capacity"]["storage"]))
+        && (claim["volumeMode"] == "Block") == (volume["volumeMode"] == "Block")
+        && text(&claim["volumeAttributesClassName"]) == text(&volume["volumeAttributesClassName"])
+        && items(&claim["accessModes"])
+            .iter()
+            .all(|mode| items(&volume["accessModes"]).contains(mode))
+}
+
+/// Refuses to delete a pod whose successor could start with an empty PVC beside an undeleted one.
+async fn check_restart(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume], pod: &Value) -> Result<(), Error> {
+    let owner: Option<&Value> = items(&pod["metadata"]["ownerReferences"])
+        .iter()
+        .find(|own| own["kind"] == "StatefulSet");
+    let sets: Objects = Objects::new(pass.client, "apps", "StatefulSet", Some(&pass.namespace));
+    let set: Value = sets.get(owner.map_or("", |own| text(&own["name"]))).await?;
+    for claim in items(&pod["spec"]["volumes"])
+        .iter()
+        .filter_map(|own| own["persistentVolumeClaim"]["claimName"].as_str())
+    {
+        let template: Option<&Value> = items(&set["spec"]["volumeClaimTemplates"])
+            .iter()
+            .find(|own| format!("{}-{}", name(own), name(pod)) == claim);
+        match chosen.iter().find(|own| own.claim == claim) {
+            None if is_terminating(scene.claim(claim)) => {
+                let what: String = format!(
+                    "nothing is undeleted: PVC {claim} is Terminating, too, and would go with pod {}",
+                    name(pod)
+                );
+                return Err(refusal(
+                    Kind::Conflict,
+                    what,
+                    "undelete both, or delete that pod yourself",
+                ));
+            }
+            Some(own) if template.is_some_and(|next| !fits(&next["spec"], &objects(pass, own)[0]["spec"])) => {
+                let what: String = format!(
+                    "nothing is undeleted: statefulset/{} would create PVC {claim} with settings that its volume lacks",
+                    name(&set)
+                );
+                return Err(refusal(
+                    Kind::Conflict,
+                    what,
+                    "run the command without --dry-run, scale that to zero, and run it again",
+                ));
+            }
+            _ => {}
+        }
     }
     Ok(())
 }
@@ -155,23 +231,25 @@ fn check(scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<(), Error
 /// Has the API server and the engines admit every change.
 async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Result<(), Error> {
     let claims: Objects = Objects::claims(pass.client, &pass.namespace).dry_run();
+    let quotas: Vec<Value> = Objects::new(pass.client, "", "ResourceQuota", Some(&pass.namespace))
+        .list()
+        .await?;
     let (mut added, mut removed): (Vec<Value>, Vec<Value>) = Default::default();
     for own in chosen {
         let [volume, claim]: [Value; 2] = objects(pass, own);
         marks::volumes(pass).dry_run().create(volume).await?;
-        match scene.claim(&own.claim) {
-            _ if scene.namespace.is_null() => {}
-            Value::Null => claims.create(claim.clone()).await?,
-            present => {
-                claims.delete(present).await?;
-                removed.push(present.clone());
-            }
+        // A dry run would count the PVC that goes first.
+        let is_over = |quota: &Value| resource_quota::exceeded(quota, std::slice::from_ref(&claim), &[]).is_some();
+        if !scene.namespace.is_null() && !quotas.iter().any(is_over) {
+            claims.create(claim.clone()).await?;
+        }
+        if let present @ Value::Object(_) = scene.claim(&own.claim) {
+            claims.delete(present).await?;
+            removed.push(present.clone());
         }
         added.push(claim);
     }
-    let quotas: Vec<Value> = Objects::new(pass.client, "", "ResourceQuota", Some(&pass.namespace))
-        .list()
-        .await?;
+
     if let Some(why) = quotas
         .iter()
         .find_map(|quota| resource_quota::exceeded(quota, &added, &removed))
@@ -220,7 +298,37 @@ pub(super) async fn make(
         ));
     }
     (status.volumes, status.warnings) = (found, warnings.into_iter().collect());
-    require_no_conflict(scene, spec, &status.volumes)?;
-    status.volumes.iter().try_for_each(|own| check(scene, own, &pods))?;
+    require_no_conflict(pass, scene, spec, &status.volumes)?;
+    status.volumes.iter().try_for_each(|own| check(scene, own))?;
+    for pod in &pods {
+        if status
+            .volumes
+            .iter()
+            .any(|own| own.displaces.is_some() && uses(pod, &own.claim))
+        {
+            check_restart(pass, scene, &status.volumes, pod).await?;
+        }
+    }
     admit(pass, scene, &status.volumes).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_template_must_not_ask_for_anything_else() {
+        let volume: Value =
+            json!({"capacity": {"storage": "1024Ki"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem"});
+        let size = |text: &str| json!({"resources": {"requests": {"storage": text}}});
+        assert!(fits(&size("1Mi"), &volume));
+        for other in [
+            size("2Mi"),
+            json!({"volumeMode": "Block"}),
+            json!({"volumeAttributesClassName": "fast"}),
+            json!({"accessModes": ["ReadWriteMany"]}),
+        ] {
+            assert!(!fits(&other, &volume), "{other}");
+        }
+    }
 }

@@ -7,9 +7,9 @@ use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest};
 use cairn_client::{Engines, Kind};
 use serde_json::{Map, Value, json};
 
-use super::choice::{self, REPLACED, note};
+use super::choice::{REPLACED, note};
 use super::marks::{self, Mark, Origin, handle};
-use super::scene::{Scene, is_bound, namespaces};
+use super::scene::{Scene, is_bound};
 use crate::context::Error;
 use crate::crds::DeletedVolume;
 use crate::field_managers;
@@ -47,15 +47,12 @@ pub(super) async fn reserve(pass: &Pass<'_>, scene: &Scene, planned: &[DeletedVo
             .ok_or_else(|| conflict(own, "its volume is no longer in the bin"))?;
         chosen.push(found.clone());
     }
-    if scene.namespace.is_null() {
-        namespaces(pass)
-            .create(choice::namespace_object(&chosen, &pass.namespace))
-            .await?;
-        pass.changed("created", "the namespace");
-    }
+    scene.undelete(pass, &chosen, true).await?;
+
     for own in &chosen {
         let mark = |volume: &Value, origin: Origin| Mark {
             request: Some(pass.uid.clone()),
+            binned_id: (own.expires > 0).then_some(own.id),
             replaces: scene.rival(own).map(|rival| name(rival).to_owned()),
             ..Mark::or_new(volume, origin)
         };
@@ -77,6 +74,7 @@ pub(super) async fn reserve(pass: &Pass<'_>, scene: &Scene, planned: &[DeletedVo
             Mark {
                 origin: Origin::Replaced,
                 replaces: None,
+                binned_id: None,
                 ..mark(rival, Origin::Replaced)
             }
             .set(pass, rival)
@@ -111,13 +109,8 @@ impl Pair {
     }
 }
 
-/// Returns what it waits for. Each stage is complete for all PVCs before the next, so no pod starts with some old and some new volumes.
-pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<Option<String>, Error> {
-    let (claims, pods): (Objects, Objects) = (
-        Objects::claims(pass.client, &pass.namespace),
-        Objects::pods(pass.client, &pass.namespace),
-    );
-    let namespace: Value = namespaces(pass).get(&pass.namespace).await?;
+/// Those that are not bound yet.
+async fn unbound<'a>(pass: &Pass<'_>, planned: &'a [DeletedVolume]) -> Result<Vec<(&'a DeletedVolume, Pair)>, Error> {
     let mut open: Vec<(&DeletedVolume, Pair)> = Vec::new();
     for own in planned {
         let found: Option<Pair> = Pair::read(pass, &own.persistent_volume)
@@ -130,14 +123,24 @@ pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<O
             )
         })?;
         let is_displaced: bool = is_terminating(&pair.claim) || own.displaces.as_deref() == Some(uid(&pair.claim));
-        if namespace.is_null() || is_terminating(&namespace) {
-            return Err(conflict(own, "its namespace was deleted meanwhile"));
+        if !pair.mark.is_for(&reverts::get(pass, handle(&pair.volume)).await?) {
+            return Err(conflict(own, "another volume has the name of its own"));
         } else if !is_displaced && !["", &own.persistent_volume].contains(&text(&pair.claim["spec"]["volumeName"])) {
             return Err(conflict(own, "a new PVC of its name has got another volume"));
         } else if !pair.is_bound() || pair.claim["status"]["phase"] != "Bound" {
             open.push((own, pair));
         }
     }
+    Ok(open)
+}
+
+/// Returns what it waits for. Each stage is complete for all PVCs before the next, so no pod starts with some old and some new volumes.
+pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<Option<String>, Error> {
+    let (claims, pods): (Objects, Objects) = (
+        Objects::claims(pass.client, &pass.namespace),
+        Objects::pods(pass.client, &pass.namespace),
+    );
+    let mut open: Vec<(&DeletedVolume, Pair)> = unbound(pass, planned).await?;
     let waiting: Option<String> = open.first().map(|(own, pair)| match is_terminating(&pair.claim) {
         true => format!("the former PVC {} is still Terminating", own.claim),
         false => format!("PVC {} is not bound yet", own.claim),
@@ -184,6 +187,7 @@ async fn discard(pass: &Pass<'_>, pair: &Pair) -> Result<(), Error> {
     let volume: &str = handle(&pair.volume);
     match reverts::get(pass, volume).await {
         Err(failure) if failure.kind == Kind::NotFound => {}
+        Ok(other) if !pair.mark.is_for(&other) => {}
         found => {
             if let Ok(Value::Object(mut noted)) = serde_json::from_str(&found?.claim_manifest) {
                 if pair.mark.origin == Origin::Replaced {

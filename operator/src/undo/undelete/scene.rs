@@ -64,16 +64,17 @@ fn binned(entry: BinEntry, namespace: &str) -> Option<DeletedVolume> {
 impl Scene {
     /// A request that is not trusted sees only volumes that were noted for this very namespace.
     pub(super) async fn read(pass: &Pass<'_>, is_trusted: bool) -> Result<Self, Error> {
+        let is_own = |own: &Value| {
+            own["spec"]["csi"]["driver"] == DRIVER && own["spec"]["claimRef"]["namespace"] == pass.namespace
+        };
         // In the order of a deletion, so that a volume on its way to the bin is seen at least once.
-        let mut scene: Self = Self {
+        let scene: Self = Self {
             namespace: namespaces(pass).get(&pass.namespace).await?,
             claims: Objects::claims(pass.client, &pass.namespace).list().await?,
-            volumes: marks::volumes(pass).list().await?,
+            volumes: marks::volumes(pass).list_where(is_own).await?,
             deleted: Vec::new(),
         };
-        scene.volumes.retain(|own| {
-            own["spec"]["csi"]["driver"] == DRIVER && own["spec"]["claimRef"]["namespace"] == pass.namespace
-        });
+
         let mut deleted: Vec<DeletedVolume> = Vec::new();
         for volume in &scene.volumes {
             deleted.extend(scene.rescuable(pass, volume).await?);

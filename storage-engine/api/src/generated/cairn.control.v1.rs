@@ -3606,7 +3606,7 @@ impl HoldStep {
 pub enum RevertStage {
     /// In a request, removes the record.
     Unspecified = 0,
-    /// The volume has its own content: the revert has not begun, or was taken back.
+    /// The revert has not begun, or was aborted. Its snapshots stay until they expire.
     Prepared = 1,
     /// No client can attach the volume, and no quota refuses this revert.
     Reserved = 2,

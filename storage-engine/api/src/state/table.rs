@@ -75,7 +75,7 @@ table! {
         Fenced        [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "fenced, after leaving its copy or while falling asleep"
             "retry in a minute, or run `cairn copy release VOLUME`"
-        Reserved      [No     No     No     Yes    Wait   Wait   Yes    No     Yes    Wait   Yes    Yes    Yes    Yes    Yes    Yes    No     Yes    Yes]
+        Reserved      [No     No     No     Yes    Wait   Wait   Yes    No     Yes    Wait   Force  Yes    Yes    Yes    Yes    Yes    No     Yes    Yes]
             "being reverted together with other volumes"
             "wait for that, delete its WorkloadRollback or VolumeRevert, or run `cairn volume revert VOLUME --cancel`"
     }

@@ -115,9 +115,10 @@ async fn admit(engine: &Arc<Engine>, catalogue: &Catalogue, reverts: &[(&VolumeR
             };
             trial.run(&Command::Snapshot(create)).map_err(|refusal| match needed {
                 1 => refusal,
-                _ => Status::new(
+                _ => Status::with_details(
                     refusal.code(),
                     format!("it needs {needed} more snapshots, and with them {}", refusal.message()),
+                    refusal.details().to_vec().into(),
                 ),
             })?;
         }

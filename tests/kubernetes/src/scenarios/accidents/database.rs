@@ -110,9 +110,7 @@ impl<'a> Database<'a> {
             ran.code,
             ran.text()
         );
-        if self.user == User::Tenant {
-            println!("$ kubectl cairn {command}\n{}{}", ran.stderr, ran.stdout);
-        }
+
         Ok(ran.stdout)
     }
 

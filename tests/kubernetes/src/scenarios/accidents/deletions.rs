@@ -7,15 +7,14 @@ use crate::scenarios::printed::run;
 use crate::scenarios::typing::patiently;
 
 fn has_policy(db: &Database<'_>, policy: &str) -> Result<()> {
-    let path: String = format!(
-        "{{.items[?(@.spec.claimRef.namespace==\"{}\")].spec.persistentVolumeReclaimPolicy}}",
-        db.namespace
-    );
-    db.until(&format!("get pv -o 'jsonpath={path}' | grep -x '{policy} {policy}'"))
-        .map(drop)
+    let volumes: String = db.kubectl("get pvc -o 'jsonpath={.items[*].spec.volumeName}'")?;
+    db.until(&format!(
+        "get pv {volumes} -o 'jsonpath={{.items[*].spec.persistentVolumeReclaimPolicy}}' | grep -x '{policy} {policy}'"
+    ))
+    .map(drop)
 }
 
-/// The pod keeps the deleted PVCs. A database operator's annotation survives.
+/// The pod keeps the deleted PVCs, and a deleted PersistentVolume. A database operator's annotation survives.
 pub(super) fn terminating(db: &mut Database<'_>) -> Result<()> {
     db.kubectl("annotate pvc --all cnpg.io/nodeSerial=1")?;
     db.kubectl("delete pvc --all --wait=false")?;
@@ -25,6 +24,9 @@ pub(super) fn terminating(db: &mut Database<'_>) -> Result<()> {
         Ok(())
     })?;
     has_policy(db, "Delete")?;
+    let volume: String = db.kubectl("get pvc wal -o jsonpath={.spec.volumeName}")?;
+    db.kubectl(&format!("delete pv {volume} --wait=false"))?;
+    db.cairn("undelete data-db-0 --yes", 4, &["PVC wal is Terminating, too"])?;
     db.cairn("undelete", 6, &["are retained"])?;
     has_policy(db, "Retain")?;
     db.cairn("undelete --yes", 0, &[])?;

@@ -70,7 +70,14 @@ pub(super) fn after_rollout_undo(db: &mut Database<'_>) -> Result<()> {
     db.is_empty()?;
     db.cairn(UNDO, 0, &["rolled back already"])?;
     db.is_intact()?;
-    db.cairn(UNDO, 6, &["already rolled back"]).map(drop)
+    db.cairn(UNDO, 6, &["already rolled back"])?;
+    // A rollout that never starts must not lead back to the point of the one before it.
+    db.kubectl(r#"patch statefulset db -p '{"spec": {"template": {"spec": {"nodeSelector": {"none": "such"}}}}}'"#)?;
+    db.until("get pod db-0 | grep Pending")?;
+    db.cairn(UNDO, 1, &["is enough"])?;
+    db.kubectl("rollout undo statefulset/db")?;
+    db.kubectl("delete pod db-0")?;
+    db.is_intact()
 }
 
 /// A restart and a second bad version come first. One rollback is aborted after its reverts, at the limit of the quota.
