@@ -82,7 +82,7 @@ fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
     all
 }
 
-/// The name and the pool of each of Cairn's classes that decides one, if a quota needs them.
+/// Each of Cairn's classes with each pool that it names, if a quota needs them.
 async fn class_pools(context: &Context, all: &[Arc<StorageQuota>]) -> Result<Option<Vec<[String; 2]>>, Error> {
     if !context.args.quota_classes || all.iter().all(|own| own.spec.classes.is_none()) {
         return Ok(None);
@@ -96,14 +96,18 @@ async fn class_pools(context: &Context, all: &[Arc<StorageQuota>]) -> Result<Opt
             Err(Error::Kube(kube::Error::Api(status))) if status.code == 404 => continue,
             listed => listed?,
         };
-        let pool_of =
-            |class: &Value| Some([name(class), class["parameters"]["pool"].as_str().or(default)?].map(str::to_owned));
-        pools.extend(
-            classes
-                .iter()
-                .filter(|class| class[driver] == DRIVER)
-                .filter_map(pool_of),
-        );
+        for class in classes.iter().filter(|class| class[driver] == DRIVER) {
+            let named = [
+                class["parameters"]["pool"].as_str().or(default),
+                class["parameters"]["coldPool"].as_str(),
+            ];
+            pools.extend(
+                named
+                    .into_iter()
+                    .flatten()
+                    .map(|pool| [name(class), pool].map(str::to_owned)),
+            );
+        }
     }
     Ok(Some(pools))
 }
@@ -147,9 +151,26 @@ async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>)
         .map(drop)
 }
 
+/// The limits go first, because engines refuse allowed pools until all of them are upgraded.
+async fn set_in_steps(engines: &Engines, tenant: &api::Tenant, wanted: api::Quota) -> Result<(), Failure> {
+    if wanted.allowed_pools.is_some() && tenant.quota.as_ref().is_none_or(|own| own.allowed_pools.is_none()) {
+        set(
+            engines,
+            tenant,
+            Some(api::Quota {
+                allowed_pools: None,
+                ..wanted.clone()
+            }),
+        )
+        .await?;
+    }
+    set(engines, tenant, Some(wanted)).await
+}
+
 /// The cluster's pools, if a quota names any.
 async fn pools(engines: &Engines, all: &[Arc<StorageQuota>]) -> Option<Vec<api::Pool>> {
-    all.iter().find(|own| own.spec.pools.is_some())?;
+    all.iter()
+        .find(|own| own.spec.pools.is_some() || own.spec.allowed_pools.is_some())?;
     let listed = engines.call("cannot list pools", async |client| {
         client.list_pools(api::ListPoolsRequest::default()).await
     });
@@ -200,10 +221,8 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
         let specs: Vec<&StorageQuotaSpec> = objects.iter().map(|own| &own.spec).collect();
         let mut wanted: api::Quota = combined(&specs);
         wanted.allowed_pools = allowed_pools(&specs, classes.as_deref());
-        let typo: Option<String> = pools
-            .as_ref()
-            .and_then(|pools| quota::unknown_pool(wanted.limits.keys(), pools));
-        let refusal: Option<String> = set(&engines, &tenant, Some(wanted))
+        let typo: Option<String> = pools.as_ref().and_then(|pools| quota::unknown_pool(&wanted, pools));
+        let refusal: Option<String> = set_in_steps(&engines, &tenant, wanted)
             .await
             .err()
             .map(|failure| failure.what)

@@ -95,15 +95,15 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
             client.set_quota(request.clone()).await
         })
         .await?;
-    let resources = || request.quota.iter().flat_map(|own| own.limits.keys());
-    if resources().any(|resource| quota::pool_of(resource).is_some())
+    if let Some(own) = &request.quota
+        && (own.allowed_pools.is_some() || own.limits.keys().any(|resource| quota::pool_of(resource).is_some()))
         && let Ok(listed) = context
             .engines
             .call("cannot list pools", async |client| {
                 client.list_pools(api::ListPoolsRequest::default()).await
             })
             .await
-        && let Some(warning) = quota::unknown_pool(resources(), &listed.get_ref().pools)
+        && let Some(warning) = quota::unknown_pool(own, &listed.get_ref().pools)
     {
         remark(&format!("warning: {warning}"));
     }

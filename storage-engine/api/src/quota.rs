@@ -58,11 +58,20 @@ pub fn exceeded(tenant: &str, resource: &str, used: u64, requested: Option<u64>,
     )
 }
 
-/// Names the first of these resources that is of none of the pools.
+/// Names the first pool in a quota that is none of these.
 #[cfg(feature = "grpc")]
-pub fn unknown_pool<'a>(resources: impl Iterator<Item = &'a String>, pools: &[crate::control::Pool]) -> Option<String> {
+pub fn unknown_pool(quota: &crate::control::Quota, pools: &[crate::control::Pool]) -> Option<String> {
     let names: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
-    let unknown: &str = resources
+    let mut allowed = quota.allowed_pools.iter().flat_map(|own| &own.names);
+    if let Some(unknown) = allowed.find(|pool| !names.contains(&pool.as_str())) {
+        return Some(format!(
+            "no disk is in the allowed pool '{unknown}'; the pools are: {}",
+            names.join(", ")
+        ));
+    }
+    let unknown: &str = quota
+        .limits
+        .keys()
         .filter_map(|resource| pool_of(resource))
         .filter(|pool| !names.contains(pool))
         .min()?;

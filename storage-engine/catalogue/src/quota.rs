@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
-use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded, pool_of};
+use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded};
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Refusal};
@@ -82,25 +82,6 @@ impl Quota {
         }
     }
 
-    /// Refuses volumes that enter a pool which is not allowed. Those that are there can grow, and leave.
-    fn check_pools(&self, tenant: &str, before: &Use, after: &Use) -> Result<(), Refusal> {
-        let Some(allowed) = &self.allowed_pools else {
-            return Ok(());
-        };
-        let mut entered = after
-            .keys()
-            .filter(|own| !before.contains_key(*own))
-            .filter_map(|own| pool_of(own));
-        entered
-            .find(|pool| allowed.names.iter().all(|name| name != pool))
-            .map_or(Ok(()), |pool| {
-                Err(Refusal::Quota(format!(
-                    "the quota of tenant '{tenant}' does not allow the pool '{pool}': choose from [{}]",
-                    allowed.names.join(", ")
-                )))
-            })
-    }
-
     /// These limits, without those that equal the defaults.
     pub(crate) fn strip(&self, limits: VolumeLimits) -> VolumeLimits {
         VolumeLimits {
@@ -109,6 +90,45 @@ impl Quota {
             ..limits
         }
     }
+}
+
+/// Those that it is in, or is promised.
+fn pools_of(volume: &VolumeRecord) -> impl Iterator<Item = &String> {
+    let policy: &VolumePolicy = &volume.policy;
+    let named = [&policy.pool, &policy.settled_pool, &policy.tier.warm_pool]
+        .into_iter()
+        .flatten();
+    named.chain([&policy.terms.cold_pool]).filter(|pool| !pool.is_empty())
+}
+
+/// Refuses a volume that enters a pool which is not allowed. One that is there can grow, sleep, be undeleted, and leave.
+fn check_pools(catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Refusal> {
+    let (tenant, before): (&String, Option<&VolumeRecord>) =
+        (&volume.policy.terms.tenant, catalogue.volumes.get(&volume.group));
+    // A volume falls asleep under a new id, and one of an early release has its pool recorded late.
+    let was_there: bool = before.map_or(volume.policy.tier.is_asleep, |own| own.policy.settled_pool.is_none());
+    let Some(allowed) = catalogue
+        .accounts
+        .quotas
+        .get(tenant)
+        .and_then(|own| own.allowed_pools.as_ref())
+        .filter(|_| !was_there)
+    else {
+        return Ok(());
+    };
+    let is_new = |pool: &&String| {
+        before
+            .into_iter()
+            .flat_map(pools_of)
+            .chain(&allowed.names)
+            .all(|known| known != *pool)
+    };
+    pools_of(volume).find(is_new).map_or(Ok(()), |pool| {
+        Err(Refusal::Quota(format!(
+            "the quota of tenant '{tenant}' does not allow the pool '{pool}': choose from [{}]",
+            allowed.names.join(", ")
+        )))
+    })
 }
 
 /// For each tenant with a quota: what the changed volumes use before and after.
@@ -183,11 +203,13 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
     if is_exempt {
         return Ok(());
     }
+    for change in changes.iter() {
+        if let Change::Volume(volume) = change {
+            check_pools(catalogue, volume)?;
+        }
+    }
     let of = |sum: &Use, resource: &str| sum.get(resource).copied().unwrap_or(0);
     for (tenant, [before, after]) in effect(catalogue, changes) {
-        quotas
-            .get(tenant)
-            .map_or(Ok(()), |quota| quota.check_pools(tenant, &before, &after))?;
         let mut total: Option<Use> = None;
         for (resource, limit) in quotas.get(tenant).into_iter().flat_map(|quota| &quota.limits) {
             let more: u64 = of(&after, resource).saturating_sub(of(&before, resource));
