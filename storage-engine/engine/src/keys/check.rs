@@ -1,6 +1,6 @@
 //! Tries master keys before they are needed. An open volume needs no key service, so a lost key would show only after a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,36 +35,44 @@ fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> V
 }
 
 impl Keyring {
-    /// Runs until it is dropped. It stays at a key that fails, so that the failed requests keep the alert up.
+    /// Runs until it is dropped. It tries a key that has failed each time, so that the failed requests keep the alert up.
     pub async fn keep_checking(&self, view: impl Fn() -> Arc<Catalogue>) {
-        let mut next: usize = 0;
+        let (mut next, mut failing): (usize, Option<usize>) = (0, None);
         while !self.services().is_empty() {
             tokio::time::sleep(PAUSE).await;
             let catalogue: Arc<Catalogue> = view();
             let all: Vec<Sample<'_>> = samples(&catalogue, |_| true);
-            for _ in 0..all.len().min(TRIES_MAX) {
-                let (owner, key, volume): Sample<'_> = all[next % all.len()];
+            let turns = (next..).take(all.len().min(TRIES_MAX)).chain(failing.take());
+            next += TRIES_MAX;
+            for index in BTreeSet::from_iter(turns.filter_map(|turn| turn.checked_rem(all.len()))) {
+                let (owner, key, volume): Sample<'_> = all[index];
                 if let Err(error) = self.data_key(owner, key).await {
                     tracing::warn!(volume, %error, "this engine could not open an encrypted volume now");
-                    break;
+                    failing = Some(index);
                 }
-                next += 1;
             }
         }
     }
 
-    /// Why a volume that is open here could not be opened again.
+    /// Why a volume that is open here could not be opened again. All keys are tried at once, so the answer takes `timeout` at most.
     pub async fn restart_obstacle(&self, catalogue: &Catalogue, timeout: Duration) -> Option<String> {
-        for (owner, key, volume) in samples(catalogue, |volume| self.is_open(volume.group)) {
-            let why: String = match tokio::time::timeout(timeout, self.data_key(owner, key)).await {
-                Ok(Ok(_)) => continue,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "the key service does not answer".to_owned(),
-            };
-            return Some(format!(
-                "its engine could not open volume '{volume}' again after a restart: {why}"
-            ));
-        }
-        None
+        let all: Vec<Sample<'_>> = samples(catalogue, |volume| self.is_open(volume.group));
+        let tries: Vec<_> = all
+            .iter()
+            .map(|(owner, key, _)| tokio::time::timeout(timeout, self.data_key(*owner, key)))
+            .collect();
+        futures::future::join_all(tries)
+            .await
+            .into_iter()
+            .zip(&all)
+            .find_map(|(result, (.., volume))| {
+                let why: String = match result {
+                    Ok(unwrapped) => unwrapped.err()?.to_string(),
+                    Err(_) => "the key service does not answer".to_owned(),
+                };
+                Some(format!(
+                    "its engine could not open volume '{volume}' again after a restart: {why}"
+                ))
+            })
     }
 }
