@@ -1,35 +1,56 @@
-//! Background jobs that outlast a sidecar's timeout. They continue between the sidecar's retries, one at a time, which bounds memory.
+//! Background jobs that outlast a sidecar's timeout. They continue between the sidecar's retries.
+//!
+//! Two run at a time, which bounds memory, and only one of a namespace, so that no tenant holds up the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tonic::Status;
 
 /// How long a call waits for its job: most small ones end within their first call.
 const WAIT: Duration = Duration::from_secs(8);
+const RUNNING_MAX: usize = 2;
 
 type Outcome = Option<Result<(), Status>>;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Jobs {
     /// By the paths of the backups that each job makes.
     outcomes: Mutex<BTreeMap<Vec<String>, watch::Receiver<Outcome>>>,
-    turn: Arc<Mutex<()>>,
+    /// By namespace.
+    turns: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    places: Arc<Semaphore>,
+}
+
+impl Default for Jobs {
+    fn default() -> Self {
+        Self {
+            outcomes: Mutex::default(),
+            turns: Mutex::default(),
+            places: Semaphore::new(RUNNING_MAX).into(),
+        }
+    }
 }
 
 impl Jobs {
     /// Begins the job for these backups unless it is begun, and says whether it is done. A failure is told once; the next call tries again.
     pub(super) async fn pursue(
         &self,
+        namespace: &str,
         paths: &[String],
         work: impl FnOnce() -> Result<(), Status> + Send + 'static,
     ) -> Result<bool, Status> {
+        let turn: Arc<Mutex<()>> = {
+            let mut turns = self.turns.lock().await;
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(turns.entry(namespace.to_owned()).or_default())
+        };
         let begin = || {
-            let ((sender, receiver), turn) = (watch::channel::<Outcome>(None), Arc::clone(&self.turn));
+            let ((sender, receiver), places) = (watch::channel::<Outcome>(None), Arc::clone(&self.places));
             tokio::spawn(async move {
-                let turn = turn.lock_owned().await;
+                let turn = (turn.lock_owned().await, places.acquire_owned().await);
                 // Not a thread of the runtime, for which the end of the program would wait.
                 std::thread::spawn(move || {
                     sender.send_replace(Some(work()));
@@ -66,5 +87,26 @@ impl Jobs {
         outcomes
             .retain(|paths, outcome| !is_meant(paths) || outcome.has_changed().is_ok() && outcome.borrow().is_none());
         !outcomes.keys().any(|paths| is_meant(paths))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn endless_jobs_of_one_namespace_leave_a_place_for_another() {
+        let (jobs, mut holds): (Jobs, Vec<std::sync::mpsc::Sender<()>>) = Default::default();
+        for path in ["a", "b", "c"] {
+            let (hold, held) = std::sync::mpsc::channel::<()>();
+            holds.push(hold);
+            let work = move || held.recv().or(Ok(()));
+            assert!(
+                tokio::time::timeout(Duration::from_millis(1), jobs.pursue("ci", &[path.to_owned()], work))
+                    .await
+                    .is_err()
+            );
+        }
+        assert!(jobs.pursue("shop", &["d".to_owned()], || Ok(())).await.unwrap());
     }
 }

@@ -22,6 +22,8 @@ pub(super) enum SnapshotClass {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BackupClass {
     pub(super) target: String,
+    /// Of the object that asks, if the sidecar has added it.
+    pub(super) namespace: String,
     /// The read rate. Without one, a backup gives way to clients.
     pub(super) bytes_per_s: Option<u64>,
 }
@@ -54,8 +56,17 @@ impl SnapshotClass {
                 }
             }
         }
+        let named = |kind: &&str| given.get(&format!("csi.storage.k8s.io/{kind}/namespace")).cloned();
+        let namespace: String = ["volumesnapshot", "volumegroupsnapshot"]
+            .iter()
+            .find_map(named)
+            .unwrap_or_default();
         Ok(match target.cloned() {
-            Some(target) => Self::Backup(BackupClass { target, bytes_per_s }),
+            Some(target) => Self::Backup(BackupClass {
+                target,
+                namespace,
+                bytes_per_s,
+            }),
             None => Self::Local(freeze),
         })
     }
@@ -77,9 +88,10 @@ mod tests {
             Some(SnapshotClass::Local(Freeze::Never))
         );
         assert_eq!(
-            read("target=vault freeze=preferred mibPerSecond=50"),
+            read("target=vault freeze=preferred mibPerSecond=50 csi.storage.k8s.io/volumesnapshot/namespace=shop"),
             Some(SnapshotClass::Backup(BackupClass {
                 target: "vault".to_owned(),
+                namespace: "shop".to_owned(),
                 bytes_per_s: Some(50 << 20)
             }))
         );

@@ -202,6 +202,8 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
     for attribute in ignored.chain(parameters.is_local.then_some("locality")) {
         tracing::warn!(
             attribute,
+            namespace = parameters.spec.tenant,
+            pod = context.get("csi.storage.k8s.io/pod.name"),
             "an inline volume's attribute has no effect: use a generic ephemeral volume"
         );
     }

@@ -18,7 +18,8 @@
 {{- $sidecars = append $sidecars (dict "name" "csi-attacher" "port" 7423 "args" (list "--timeout=60s" "--max-entries=2000")) }}
 {{- end }}
 {{- if $snapshots }}
-{{- $sidecars = append $sidecars (dict "name" "csi-snapshotter" "port" 7424 "args" (list "--extra-create-metadata" "--timeout=60s" (printf "--feature-gates=CSIVolumeGroupSnapshot=%t" $groups))) }}
+{{- /* When a group backup becomes ready, its members are marked as they were at its start, until the next resync. */}}
+{{- $sidecars = append $sidecars (dict "name" "csi-snapshotter" "port" 7424 "args" (list "--extra-create-metadata" "--timeout=60s" (printf "--resync-period=%s" (ternary "1m" "15m" $groups)) (printf "--feature-gates=CSIVolumeGroupSnapshot=%t" $groups))) }}
 {{- end }}
 apiVersion: apps/v1
 kind: Deployment

@@ -48,7 +48,7 @@ impl Backups {
             left.iter()
                 .try_for_each(|(path, snapshot)| copy(cluster, repository, &order, path, snapshot))
         });
-        let is_ready: bool = is_committed || self.jobs.pursue(&ids, job).await?;
+        let is_ready: bool = is_committed || self.jobs.pursue(&class.namespace, &ids, job).await?;
         let mut snapshots: Vec<csi::Snapshot> = Vec::new();
         for (path, member) in paths.iter().zip(&members) {
             let mut snapshot: csi::Snapshot = member
