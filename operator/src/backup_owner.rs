@@ -16,13 +16,18 @@ use crate::hash::hash;
 /// A namespace of one cluster, since it was last created.
 pub(crate) struct BackupOwner {
     hash: String,
+    /// As releases up to abdf5d7 have written it. A namespace's name can be chosen to collide with that.
+    former_hash: String,
     created_unix_s: u64,
 }
 
 impl BackupOwner {
     pub(crate) fn new(cluster: &str, namespace: &str, created_unix_s: u64) -> Self {
+        let text: String = format!("{cluster}/{namespace}");
         Self {
-            hash: hash(&format!("{cluster}/{namespace}")),
+            // No former hash has this letter.
+            hash: format!("n{}", &blake3::hash(text.as_bytes()).to_hex()[..15]),
+            former_hash: hash(&text),
             created_unix_s,
         }
     }
@@ -46,7 +51,9 @@ impl BackupOwner {
         let (before_time, _): (usize, &str) = backup.rmatch_indices('-').nth(1)?;
         let (schedule, hash): (&str, &str) = backup[..before_time].rsplit_once('-')?;
         let is_in_life = |due_unix_s: u64| due_unix_s >= self.created_unix_s;
-        (hash == self.hash && parse_instant(&backup[before_time + 1..]).is_ok_and(is_in_life)).then_some(schedule)
+        ((hash == self.hash || hash == self.former_hash)
+            && parse_instant(&backup[before_time + 1..]).is_ok_and(is_in_life))
+        .then_some(schedule)
     }
 }
 
@@ -58,7 +65,16 @@ mod tests {
     fn a_name_has_the_released_form_and_one_owner() {
         let [shop, ci]: [BackupOwner; 2] = ["shop", "ci"].map(|namespace| BackupOwner::new("here", namespace, 0));
         let name: String = shop.backup_name("every-night", 86_400);
-        assert_eq!(name, format!("every-night-{}-19700102-000000", hash("here/shop")));
+        let released: String = format!("every-night-{}-19700102-000000", hash("here/shop"));
+        assert_eq!(
+            (shop.schedule_of(&released), released.len()),
+            (Some("every-night"), name.len())
+        );
+        let colliding: BackupOwner = BackupOwner {
+            former_hash: hash("here/shop"),
+            ..BackupOwner::new("here", "ci", 0)
+        };
+        assert_eq!(colliding.schedule_of(&name), None);
         assert_eq!(shop.schedule_of(&name), Some("every-night"));
         assert_eq!(ci.schedule_of(&name), None);
         assert_eq!(BackupOwner::new("elsewhere", "shop", 0).schedule_of(&name), None);

@@ -94,10 +94,14 @@ impl Plan {
 
     /// The claims without the backup that is due.
     pub(super) fn lacking(&self, all: &[Listed]) -> Vec<&Claim> {
-        let name: String = self.name();
+        let time: String = cairn_backup::name_at(self.due.as_second().cast_unsigned());
         self.claims
             .iter()
-            .filter(|claim| self.of(all, &claim.volume).iter().all(|backup| backup.id.name != name))
+            .filter(|claim| {
+                self.of(all, &claim.volume)
+                    .iter()
+                    .all(|backup| !backup.id.name.ends_with(&time))
+            })
             .collect()
     }
 
