@@ -1,4 +1,4 @@
-//! Crash points for fault injection, in debug builds only.
+//! Crash points for fault injection. They do nothing unless a test has set a variable in the operator's Deployment.
 //!
 //! The process replaces itself with a new one, and so loses its memory and connections as if it were killed. The kubelet would wait
 //! for minutes before it restarted a container that often.
@@ -12,8 +12,7 @@ const PASSED: &str = "CAIRN_OPERATOR_CRASHES";
 /// Follows a change that no status records yet.
 pub(super) fn point(request: &str, place: &str) {
     let word: String = format!("[{request} {place}]");
-    if cfg!(debug_assertions)
-        && let (Ok(passed), Ok(program)) = (std::env::var(PASSED), std::env::current_exe())
+    if let (Ok(passed), Ok(program)) = (std::env::var(PASSED), std::env::current_exe())
         && !passed.contains(&word)
     {
         tracing::error!(place, "ending here, as a test has asked");

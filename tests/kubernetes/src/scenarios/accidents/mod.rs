@@ -57,7 +57,7 @@ fn set_crashes(cluster: &Cluster, sign: &str) -> Result<()> {
     .map(drop)
 }
 
-/// All of them, for a tenant, with an operator that ends after each of its changes. It needs `undo.enabled`, and a debug build.
+/// All of them, for a tenant, with an operator that ends after each of its changes. It needs `undo.enabled`.
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     set_crashes(cluster, "=on")?;
     let mut database: Database<'_> = progress::during("PostgreSQL on two PVCs", |_| {
