@@ -6,7 +6,7 @@
 //! which the operator writes into the cluster-scoped configuration. The API server asks only for those who may create the pod.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,9 @@ const NAME: &str = "cairn-affinity";
 const PORT: u16 = 7413;
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(30);
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(3);
-const CONNECTIONS_MAX: usize = 32;
+const CONNECTIONS_MAX: usize = 256;
+/// So that a pod's idle connections leave places for the API server.
+const CONNECTIONS_EACH_MAX: usize = 32;
 const BODY_BYTES_MAX: usize = 512 << 10;
 const CLAIMS_MAX: usize = 10;
 
@@ -99,13 +101,22 @@ async fn serve(context: &Context) -> Result<()> {
         TcpListener::bind(&addresses[..]).await?,
         Semaphore::new(CONNECTIONS_MAX).into(),
     );
+    let mut peers: BTreeMap<IpAddr, Arc<Semaphore>> = BTreeMap::new();
     loop {
         let (acceptor, path): (TlsAcceptor, String) = acceptor(context).await?;
         let until: Instant = Instant::now() + CERTIFICATE_PAUSE;
         while let Ok(accepted) = timeout_at(until, listener.accept()).await {
+            let (stream, peer): (TcpStream, SocketAddr) = accepted?;
+            peers.retain(|_, own| Arc::strong_count(own) > 1);
+            let share: &Arc<Semaphore> = peers
+                .entry(peer.ip())
+                .or_insert_with(|| Semaphore::new(CONNECTIONS_EACH_MAX).into());
+            let Ok(own) = Arc::clone(share).try_acquire_owned() else {
+                continue;
+            };
             let (place, work) = (
-                Arc::clone(&places).acquire_owned().await?,
-                converse(acceptor.clone(), accepted?.0, context.client.clone(), path.clone()),
+                (own, Arc::clone(&places).acquire_owned().await?),
+                converse(acceptor.clone(), stream, context.client.clone(), path.clone()),
             );
             tokio::spawn(async move {
                 let result = timeout(CONNECTION_TIME_MAX, work).await;
