@@ -124,6 +124,10 @@ spec:
                       - type
                     type: object
                   type: array
+                ownerUid:
+                  default: ""
+                  description: The uid of the namespace that gets them.
+                  type: string
                 progress:
                   description: How far it is.
                   nullable: true

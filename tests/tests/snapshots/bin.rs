@@ -179,7 +179,7 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
 
 #[test]
 fn a_volume_stays_in_a_pool_that_is_no_longer_allowed_and_no_other_enters() -> Result<()> {
-    crate::with_keys(|cluster| {
+    with_keys(|cluster| {
         typed(cluster, "volume create settled --size 1MiB --tenant confined")?;
         typed(cluster, "tenant set confined --allowed-pools other")?;
         for line in [

@@ -267,7 +267,7 @@ pub(super) async fn finish(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result
                     ..rival.mark
                 }
                 .set(pass, &rival.volume)
-                .await?
+                .await?;
             }
         }
         if pair.is_bound() {

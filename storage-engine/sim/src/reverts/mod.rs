@@ -104,7 +104,7 @@ impl World {
         }
         let (target, snapshot): (SnapshotId, SnapshotId) = (self.choose(), self.next_id());
         let refused: HistoryStep = HistoryStep::Revert { snapshot, target };
-        assert!(!self.step(refused), "[history] an attached volume is reverted");
+        assert!(!self.step(refused.clone()), "[history] an attached volume is reverted");
         devices
             .into_iter()
             .for_each(|device| self.volume.cluster.close(node, device));
@@ -174,7 +174,7 @@ impl World {
     fn revert(&mut self, target: SnapshotId) {
         let (snapshot, before): (SnapshotId, Content) = (self.next_id(), self.volume.content.clone());
         let begin: HistoryStep = HistoryStep::Revert { snapshot, target };
-        assert!(self.step(begin), "[error] a revert is refused");
+        assert!(self.step(begin.clone()), "[error] a revert is refused");
         self.volume.content = self.moments[&target].clone();
         for _ in 0..self.rng.below(5) {
             self.volume.cluster.run(Duration::from_micros(self.rng.below(6000)));

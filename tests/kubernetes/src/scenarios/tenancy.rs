@@ -99,7 +99,7 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
         ),
         (
             "Backup",
-            json!({"handle": backup, "claim": "own", "sizeBytes": 4096}),
+            json!({"handle": backup, "claim": "own", "sizeBytes": 4096, "damaged": false}),
             Value::Null,
         ),
         (
@@ -167,7 +167,7 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
         let volumes: Value = json!([{"claim": "loot", "source": "own", "handle": handle, "manifest": manifest}]);
         all.push((
             "VolumeBranch",
-            json!({"from": "ci", "claims": ["stolen"], "claimName": "loot"}),
+            json!({"from": "ci", "claims": ["stolen"]}),
             json!({"volumes": volumes, "conditions": []}),
         ));
     }
