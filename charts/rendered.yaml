@@ -277,6 +277,14 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  # What these requests need beyond their own objects is in the ClusterRole cairn-undo.
+  - apiGroups: [cairn.storage]
+    resources: [volumereverts, volumeundeletes, volumeundeletes/status, workloadrollbacks, workloadrollbacks/status]
+    verbs: [get, list, watch, patch]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterrolebindings]
+    resourceNames: [cairn-undo-temporary]
+    verbs: [get, delete]
   - apiGroups: [cairn.storage]
     resources: [backuptargets, backupschedules]
     verbs: [list]
@@ -319,6 +327,35 @@ rules:
   - apiGroups: [cairn.storage]
     resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
+---
+# Source: cairn/templates/operator/undo.yaml
+# Unless undo.enabled is set, nobody has this role until an administrator's `kubectl cairn` binds it for one request.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: cairn-undo
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets, deployments]
+    verbs: [get, update, patch]
+  - apiGroups: [apps]
+    resources: [controllerrevisions, replicasets]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumes, persistentvolumeclaims]
+    verbs: [create, patch, delete]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [resourcequotas]
+    verbs: [list]
 ---
 # Source: cairn/templates/backups/account.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -664,6 +701,7 @@ spec:
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/cairn-operator, backups]
           env:
+            - {name: CAIRN_BACKUP_JOBS, value: "2"}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_CONFIG, value: /run/cairn-backup/config.toml}
           securityContext:
@@ -680,7 +718,7 @@ spec:
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 20, timeoutSeconds: 5, initialDelaySeconds: 20}
           resources:
             limits:
-              memory: 768Mi
+              memory: 1Gi
             requests:
               cpu: 10m
               memory: 32Mi

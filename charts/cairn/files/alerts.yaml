@@ -39,7 +39,7 @@ groups:
         annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook NoRoomForReplica` says what to do.","summary":"Replicas cannot keep up, because their disk is full."}
       - alert: "CairnKeysOutOfReach"
         expr: "increase(cairn_key_requests_failed_total[5m]) > 0"
-        for: "10m"
+        for: "6m"
         labels: {"severity":"critical"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook KeysOutOfReach` says what to do.","summary":"An engine cannot access its master keys, so it cannot open encrypted volumes."}
       - alert: "CairnCertificateEnds"

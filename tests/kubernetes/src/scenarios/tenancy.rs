@@ -77,7 +77,6 @@ fn prepare(cluster: &Cluster) -> Result<Victim> {
 fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
     let Victim {
         volume,
-        snapshot,
         content,
         backup,
         ..
@@ -142,6 +141,23 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
             json!({"claim": "own", "snapshot": noon}),
             json!({"volume": volume, "snapshot": "noon", "undoSnapshot": "noon", "conditions": []}),
         ),
+    ];
+    all.extend(forged_branches(victim, &manifest));
+    all.extend(forged_phases(victim));
+    all
+}
+
+fn forged_branches(
+    Victim {
+        volume,
+        snapshot,
+        backup,
+        ..
+    }: &Victim,
+    manifest: &str,
+) -> Vec<(&'static str, Value, Value)> {
+    let noon: String = format!("{volume}@noon");
+    let mut all: Vec<(&str, Value, Value)> = vec![
         (
             "VolumeBranch",
             json!({"from": "default", "claims": ["log"]}),
@@ -171,7 +187,6 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
             json!({"volumes": volumes, "conditions": []}),
         ));
     }
-    all.extend(forged_phases(victim));
     all
 }
 
@@ -317,7 +332,7 @@ fn confine(cluster: &Cluster) -> Result<()> {
     .map(drop)
 }
 
-pub(super) fn prove(cluster: &Cluster) -> Result<()> {
+fn forged_objects(victim: &Victim) -> Vec<Value> {
     let mut kinds: BTreeSet<&str> = BTreeSet::new();
     let object = |(number, (kind, spec, status)): (usize, (&'static str, Value, Value))| {
         let version: &str = match kind {
@@ -332,11 +347,11 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         };
         json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec, "status": status})
     };
-    let objects: Vec<Value> = forgeries(&prepare(cluster)?)
-        .into_iter()
-        .enumerate()
-        .map(object)
-        .collect();
+    forgeries(victim).into_iter().enumerate().map(object).collect()
+}
+
+pub(super) fn prove(cluster: &Cluster) -> Result<()> {
+    let objects: Vec<Value> = forged_objects(&prepare(cluster)?);
     let (fields, before): (usize, String) = (require_every_field(cluster, &objects)?, inventory(cluster)?);
     let forge = |own: &Value| {
         let (kind, name, patch): (&Value, &Value, Value) =
