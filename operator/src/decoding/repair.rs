@@ -9,8 +9,14 @@ use super::times;
 
 /// Half of serde_json's limit, and more than any typed field has.
 const DEPTH_MAX: usize = 64;
-/// Maps of text that is copied or compared, and never decoded as a time.
-const VERBATIM: [&str; 3] = ["annotations", "data", "volumeAttributes"];
+/// Members whose text, at any depth, is copied or compared, and never decoded as a time. A rollback writes templates back.
+const VERBATIM: [&str; 5] = [
+    "annotations",
+    "data",
+    "template",
+    "volumeAttributes",
+    "volumeClaimTemplates",
+];
 
 /// The same JSON with readable times, and with `null` for what is nested too deeply.
 pub(super) fn repaired(json: String) -> String {
@@ -30,13 +36,14 @@ fn edits(json: &str) -> Vec<(Range<usize>, String)> {
     let bytes: &[u8] = json.as_bytes();
     let mut edits: Vec<(Range<usize>, String)> = Vec::new();
     let (mut at, mut depth, mut too_deep_from): (usize, usize, usize) = (0, 0, 0);
-    let (mut key, mut is_verbatim): (&str, bool) = ("", false);
+    // The depth at which the outermost verbatim member has begun.
+    let (mut key, mut verbatim_from): (&str, Option<usize>) = ("", None);
     while at < bytes.len() {
         match bytes[at] {
             b'"' => {
                 let range: Range<usize> = at + 1..closing_quote(bytes, at + 1);
                 (at, key) = (range.end, &json[range.clone()]);
-                if !is_verbatim && depth <= DEPTH_MAX && matches!(key.as_bytes(), [b'0'..=b'9' | b'-', ..]) {
+                if verbatim_from.is_none() && depth <= DEPTH_MAX && matches!(key.as_bytes(), [b'0'..=b'9' | b'-', ..]) {
                     edits.extend(times::repaired(key).map(|time| (range, time)));
                 }
             }
@@ -44,10 +51,12 @@ fn edits(json: &str) -> Vec<(Range<usize>, String)> {
                 if depth == DEPTH_MAX {
                     too_deep_from = at;
                 }
-                (depth, is_verbatim, key) = (depth + 1, VERBATIM.contains(&key), "");
+                verbatim_from = verbatim_from.or_else(|| VERBATIM.contains(&key).then_some(depth));
+                (depth, key) = (depth + 1, "");
             }
             b'}' | b']' => {
-                (depth, is_verbatim) = (depth.saturating_sub(1), false);
+                depth = depth.saturating_sub(1);
+                verbatim_from = verbatim_from.filter(|from| *from < depth);
                 if depth == DEPTH_MAX {
                     edits.push((too_deep_from..at + 1, "null".to_owned()));
                 }
@@ -83,5 +92,15 @@ mod tests {
         for (end, _) in odd.char_indices() {
             assert_eq!(repaired(odd[..end].to_owned()).len(), end);
         }
+    }
+
+    #[test]
+    fn a_pod_template_keeps_its_text_in_a_workload_and_in_a_revision() {
+        let template: &str = r#"{"spec":{"containers":[{"env":[{"value":"LATE"}],"args":["LATE"]}]}}"#;
+        let json = |time: &str| {
+            format!(r#"{{"spec":{{"template":{template}}},"data":{{"spec":{template}}},"status":{{"time":"{time}"}}}}"#)
+                .replace("LATE", "9999-12-31T23:59:59Z")
+        };
+        assert_eq!(repaired(json("LATE")), json("9999-12-30T22:00:00Z"));
     }
 }
