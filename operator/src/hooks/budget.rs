@@ -13,6 +13,10 @@ impl Budget {
         Self(Mutex::new(time))
     }
 
+    pub(super) fn is_spent(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_zero()
+    }
+
     /// Gives the work its deadline, and charges the time that it takes.
     pub(super) async fn spend<F: Future>(&self, work: impl FnOnce(Instant) -> F) -> F::Output {
         let left = || self.0.lock().unwrap_or_else(PoisonError::into_inner);

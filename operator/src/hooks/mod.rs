@@ -149,6 +149,8 @@ impl Hooks {
     pub(crate) async fn before(&self, namespace: &str, claims: &[&str], budget: &Budget) -> Result<Quiesced> {
         let mut pods: Vec<Pod> = self.pods(namespace).await?;
         pods.retain(|pod| claims.iter().any(|claim| uses(pod, claim)));
+        // Even optional hooks wait for the retry. Otherwise every run would skip those of the same last PVCs.
+        ensure!(pods.is_empty() || !budget.is_spent(), TOO_LATE);
         budget.spend(|deadline| self.begin_all(&pods, deadline)).await
     }
 

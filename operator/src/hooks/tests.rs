@@ -112,10 +112,11 @@ async fn until_resumed(world: &Shared, count: usize) {
 
 #[tokio::test]
 async fn all_first_commands_of_a_run_share_one_deadline() {
-    for (on_error, failure) in [("continue", None), ("fail", Some(true))] {
+    for (on_error, first) in [("continue", None), ("fail", Some(true))] {
         let (hooks, world) = hooks("pause", on_error).await;
         let budget: Budget = hooks.budget();
-        for _ in 0..2 {
+        // The next PVCs of the run are left for its retry.
+        for failure in [first, Some(true)] {
             let result: Result<Quiesced> = timeout(PATIENCE, hooks.before("shop", &["data"], &budget))
                 .await
                 .unwrap();
