@@ -71,7 +71,10 @@ fn connect(cluster: &Cluster) -> Result<(Controller, Runtime, ControllerClient<C
 
 /// Starts a controller with the user's targets.
 pub(crate) fn start(cluster: &Cluster) -> Result<(Controller, Runtime, Channel)> {
-    let targets: PathBuf = files(&cluster.dir().join("backup-targets"))[0].with_file_name("");
+    let folder: PathBuf = cluster.dir().join("backup-targets");
+    // The keys of removed targets lie beside the cluster's folder.
+    let target: Option<PathBuf> = files(&folder).into_iter().find(|file| file.parent() != Some(&folder));
+    let targets: PathBuf = target.context("no target")?.with_file_name("");
     let controller = Controller::start(
         cluster.binaries(),
         cluster.engines.last().context("no engine")?,

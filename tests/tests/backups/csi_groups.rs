@@ -177,7 +177,11 @@ fn a_group_backup_never_mixes_two_instants() -> Result<()> {
         json(cluster, ADD)?;
         let sidecar: Sidecar = Sidecar::start(cluster)?;
         let is_refused = |outcome: Outcome| outcome.is_err_and(|status| status.code() == Code::InvalidArgument);
-        ensure!(is_refused(sidecar.create()?) && listed(cluster, "nas")? == ["data@both"]);
+        let outcome: Outcome = sidecar.create()?;
+        ensure!(
+            is_refused(outcome.clone()) && listed(cluster, "nas")? == ["data@both"],
+            "{outcome:?}"
+        );
         wait::until("the snapshot's name is free", Duration::from_secs(120), || {
             json(cluster, "create wal --to nas --name both")
         })?;
