@@ -19,6 +19,15 @@ const TENANT: &str = "kubectl --as=tenant -n ci";
 const NAMING: [&str; 8] = [
     "volume", "snapshot", "backup", "claim", "handle", "manifest", "source", "path",
 ];
+const REVERT_PHASES: [&str; 7] = [
+    "Planned",
+    "Stopping",
+    "Reverting",
+    "RestoringTemplate",
+    "Starting",
+    "TakingBack",
+    "Restarting",
+];
 
 /// The names of `default`'s things.
 struct Victim {
@@ -73,8 +82,19 @@ fn prepare(cluster: &Cluster) -> Result<Victim> {
     })
 }
 
+/// Gives the tenant a workload, so that a forged rollback gets as far as its volumes.
+fn idle_revision(cluster: &Cluster) -> Result<String> {
+    typed(cluster, "create deployment -n ci idle --image=none --replicas=0")?;
+    patiently("the workload has a revision", || {
+        typed(
+            cluster,
+            "get replicasets -n ci -o jsonpath={.items[0].metadata.labels.pod-template-hash}",
+        )
+    })
+}
+
 /// Kind, spec and status. The first of each kind is named "stolen".
-fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
+fn forgeries(victim: &Victim, revision: &str) -> Vec<(&'static str, Value, Value)> {
     let Victim {
         volume,
         content,
@@ -128,7 +148,12 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
         ),
         (
             "VolumeRevert",
-            json!({"claim": "own", "otherClaims": ["stolen", "../../default/persistentvolumeclaims/log"], "snapshot": "noon"}),
+            json!({"claim": "own", "otherClaims": ["stolen"], "snapshot": "noon"}),
+            Value::Null,
+        ),
+        (
+            "VolumeRevert",
+            json!({"claim": "own", "otherClaims": ["../../default/persistentvolumeclaims/log"], "snapshot": "noon"}),
             Value::Null,
         ),
         (
@@ -143,7 +168,7 @@ fn forgeries(victim: &Victim) -> Vec<(&'static str, Value, Value)> {
         ),
     ];
     all.extend(forged_branches(victim, &manifest));
-    all.extend(forged_phases(victim));
+    all.extend(forged_phases(victim, revision));
     all
 }
 
@@ -183,7 +208,7 @@ fn forged_branches(
         let volumes: Value = json!([{"claim": "loot", "source": "own", "handle": handle, "manifest": manifest}]);
         all.push((
             "VolumeBranch",
-            json!({"from": "ci", "claims": ["stolen"]}),
+            json!({"from": "ci", "claims": ["own"]}),
             json!({"volumes": volumes, "conditions": []}),
         ));
     }
@@ -191,19 +216,19 @@ fn forged_branches(
 }
 
 /// A request in each phase that changes something.
-fn forged_phases(Victim { volume, binned, .. }: &Victim) -> Vec<(&'static str, Value, Value)> {
+fn forged_phases(Victim { volume, binned, .. }: &Victim, revision: &str) -> Vec<(&'static str, Value, Value)> {
     let progress = |phase: &str| json!({"phase": phase, "since": u32::MAX, "failure": null});
     let mut all: Vec<(&str, Value, Value)> = Vec::new();
-    for phase in ["Stopping", "Reverting", "Starting", "TakingBack", "Restarting"] {
+    for phase in REVERT_PHASES {
         for claim in ["own", "stolen"] {
             let reverts: Value = json!([{"claim": claim, "volume": volume, "snapshot": "noon", "time": "", "writeBytes": 0, "trimBytes": 0}]);
             let plan: Value = json!({
-                "current": "", "revision": "", "undone": "", "imagesBefore": [], "imagesAfter": [], "warnings": [],
+                "current": revision, "revision": "", "undone": "", "imagesBefore": [], "imagesAfter": [], "warnings": [],
                 "replicas": 0, "reverts": reverts, "undoSnapshot": "noon",
             });
             all.push((
                 "WorkloadRollback",
-                json!({"kind": "Deployment", "name": "none", "to": "noon"}),
+                json!({"kind": "Deployment", "name": "idle", "to": "noon", "confirmed": true}),
                 json!({"progress": progress(phase), "plan": plan}),
             ));
             all.push((
@@ -221,6 +246,7 @@ fn forged_phases(Victim { volume, binned, .. }: &Victim) -> Vec<(&'static str, V
         for (phase, name) in [
             ("Undeleting", &binned["volume"]),
             ("Binding", &json!(volume)),
+            ("Starting", &json!(volume)),
             ("TakingBack", &json!(volume)),
         ] {
             let volumes: Value = json!([{
@@ -299,7 +325,8 @@ fn await_verdicts(cluster: &Cluster) -> Result<()> {
 fn inventory(cluster: &Cluster) -> Result<String> {
     run(
         cluster,
-        "kubectl cairn snapshot list | awk '{print $1, $2}'; kubectl cairn bin list; kubectl cairn volume list | cut -d' ' -f1
+        "kubectl cairn snapshot list >snapshots; kubectl cairn volume list >volumes; grep -q noon snapshots
+        awk '{print $1, $2}' snapshots; cut -d' ' -f1 volumes; kubectl cairn bin list
         kubectl get volumesnapshotcontents -o name; kubectl get pv -o 'jsonpath={.items[*].spec}'",
     )
 }
@@ -332,7 +359,7 @@ fn confine(cluster: &Cluster) -> Result<()> {
     .map(drop)
 }
 
-fn forged_objects(victim: &Victim) -> Vec<Value> {
+fn forged_objects(victim: &Victim, revision: &str) -> Vec<Value> {
     let mut kinds: BTreeSet<&str> = BTreeSet::new();
     let object = |(number, (kind, spec, status)): (usize, (&'static str, Value, Value))| {
         let version: &str = match kind {
@@ -347,11 +374,15 @@ fn forged_objects(victim: &Victim) -> Vec<Value> {
         };
         json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec, "status": status})
     };
-    forgeries(victim).into_iter().enumerate().map(object).collect()
+    forgeries(victim, revision)
+        .into_iter()
+        .enumerate()
+        .map(object)
+        .collect()
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
-    let objects: Vec<Value> = forged_objects(&prepare(cluster)?);
+    let objects: Vec<Value> = forged_objects(&prepare(cluster)?, &idle_revision(cluster)?);
     let (fields, before): (usize, String) = (require_every_field(cluster, &objects)?, inventory(cluster)?);
     let forge = |own: &Value| {
         let (kind, name, patch): (&Value, &Value, Value) =
