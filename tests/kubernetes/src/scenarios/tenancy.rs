@@ -136,40 +136,28 @@ fn forgeries(victim: &Victim, revision: &str) -> Vec<(&'static str, Value, Value
             json!({"target": "vault", "initialRole": "Standby"}),
             json!({"path": "vault/default.db", "diverged": [noon]}),
         ),
-        (
-            "VolumeRevert",
-            json!({"claim": "own", "time": "9999-12-31T23:59:59Z"}),
-            Value::Null,
-        ),
-        (
-            "VolumeRevert",
-            json!({"claim": "stolen", "snapshot": "noon"}),
-            Value::Null,
-        ),
-        (
-            "VolumeRevert",
-            json!({"claim": "own", "otherClaims": ["stolen"], "snapshot": "noon"}),
-            Value::Null,
-        ),
-        (
-            "VolumeRevert",
-            json!({"claim": "own", "otherClaims": ["../../default/persistentvolumeclaims/log"], "snapshot": "noon"}),
-            Value::Null,
-        ),
-        (
-            "VolumeRevert",
-            json!({"claim": "own", "volumeSnapshot": "stolen"}),
-            Value::Null,
-        ),
-        (
-            "VolumeRevert",
-            json!({"claim": "own", "snapshot": noon}),
-            json!({"volume": volume, "snapshot": "noon", "undoSnapshot": "noon", "conditions": []}),
-        ),
     ];
+    all.extend(forged_reverts(volume));
     all.extend(forged_branches(victim, &manifest));
     all.extend(forged_phases(victim, revision));
     all
+}
+
+fn forged_reverts(volume: &str) -> impl Iterator<Item = (&'static str, Value, Value)> {
+    let specs: [Value; 5] = [
+        json!({"claim": "own", "time": "9999-12-31T23:59:59Z"}),
+        json!({"claim": "stolen", "snapshot": "noon"}),
+        json!({"claim": "own", "otherClaims": ["stolen"], "snapshot": "noon"}),
+        json!({"claim": "own", "otherClaims": ["../../default/persistentvolumeclaims/log"], "snapshot": "noon"}),
+        json!({"claim": "own", "volumeSnapshot": "stolen"}),
+    ];
+    let by_status: (&str, Value, Value) = (
+        "VolumeRevert",
+        json!({"claim": "own", "snapshot": format!("{volume}@noon")}),
+        json!({"volume": volume, "snapshot": "noon", "undoSnapshot": "noon", "conditions": []}),
+    );
+    let by_spec = specs.into_iter().map(|spec| ("VolumeRevert", spec, Value::Null));
+    by_spec.chain([by_status])
 }
 
 fn forged_branches(
