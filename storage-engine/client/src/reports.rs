@@ -133,9 +133,15 @@ pub(crate) fn copies(volumes: &[Volume]) -> impl Iterator<Item = Vec<&Volume>> {
 }
 
 /// Whether the engines have fenced a primary. A standby has no lease, or one that is known to be over.
-pub(crate) fn has_lost_lease(volume: &Volume) -> bool {
+fn has_lost_lease(volume: &Volume) -> bool {
     let lease: Option<&String> = volume.labels.get(COPY_LEASE);
     volume.attached_to == STANDBY && lease.is_some() && lease != volume.labels.get(COPY_LEASE_OVER)
+}
+
+/// Whether a volume is fenced although its cluster was last known to be the primary.
+pub(crate) fn is_fenced_primary(volume: &Volume) -> bool {
+    let is_primary: bool = CopyReport::of(volume).is_some_and(|report| report.role == CopyRole::Primary);
+    has_lost_lease(volume) || (is_primary && volume.attached_to == STANDBY)
 }
 
 /// A volume's part in a copy.

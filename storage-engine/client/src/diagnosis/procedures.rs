@@ -114,6 +114,13 @@ fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
             ),
         );
     }
+    let stray: Option<&&Volume> = members.iter().find(|own| !own.labels.contains_key(COPY_REPORT));
+    if let Some(stray) = stray.filter(|_| role == CopyRole::Primary && members.len() as u64 > volumes) {
+        add(
+            "CopyIncomplete",
+            format!("does not send volume {}, which has begun to join it", argument(stray)),
+        );
+    }
     match report.standby_unix_s {
         _ if now_s <= report.due_unix_s => {}
         _ if role.is_transitional() => add(

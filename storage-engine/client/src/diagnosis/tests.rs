@@ -73,6 +73,10 @@ const FAULTS: &[(&str, Change)] = &[
     }),
     ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
     ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("CopyFenced", |it| { copy(it, "Primary 1 1 1000 900 1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("CopyIncomplete", |it| {
+        label(it, COPY, "shop@1"); it.cluster.volumes.extend_from_within(..); copy(it, "Primary 1 1 1000 900 1");
+    }),
     ("FailoverUnfinished", |it| copy(it, "Demoting 1 1 999 900 1")),
     ("FailoverUnfinished", |it| copy(it, "Demoted 1 1 999 900 1")),
     ("FailoverUnfinished", |it| copy(it, "Promoting 1 1 999 900 1")),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replicator;
-use super::records::{Phase, Role, Settings};
+use super::records::{Phase, Role, Settings, number_of};
 use super::site::{Holding, Mark, VolumeState};
 use crate::error::{Error, Result};
 use crate::mutation::Mutation;
@@ -63,6 +63,9 @@ impl Replicator<'_> {
             }
             (Some(Phase::Primary), state) => {
                 self.lease(&role.settings, volume, asked_s)?;
+                if state == VolumeState::Fenced {
+                    self.require_promoted(role, volume)?;
+                }
                 self.site.add_mark(
                     volume,
                     &Mark {
@@ -82,6 +85,25 @@ impl Replicator<'_> {
             // Its expired lease stays. A worker that is paused here would otherwise end the lease of a later promotion.
             (_, VolumeState::Fenced) => self.site.give_up_lease(volume),
         }
+    }
+
+    /// Fails for a standby volume that the last promotion has not completed, such as one that was in the bin then. A promotion ends
+    /// with a snapshot of its own epoch, and marks that.
+    pub(super) fn require_promoted(self, role: &Role, volume: &str) -> Result<()> {
+        let Holding::Standby(name) = self.site.mark(volume)?.holding else {
+            return Ok(());
+        };
+        if name
+            .as_deref()
+            .and_then(number_of)
+            .is_some_and(|(epoch, _)| epoch >= role.since)
+        {
+            return Ok(());
+        }
+        self.journal.confirm(role)?;
+        Err(Error::Locked(format!(
+            "volume '{volume}' is a standby that was not promoted with its copy, and may hold half a round, so it stays fenced: `cairn copy release {volume}` gives its last complete round, and `cairn copy set` then copies it again"
+        )))
     }
 
     /// Takes tokens that are valid for this role.

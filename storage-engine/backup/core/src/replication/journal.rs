@@ -92,6 +92,11 @@ impl Journal {
         self.living(self.last_role()?)
     }
 
+    /// The role that this one has replaced.
+    pub(super) fn role_before(&self, role: &Role) -> Result<Option<Role>> {
+        self.repository.record(&self.key("roles", role.epoch - 1)).wait()
+    }
+
     pub(super) fn living(&self, role: Option<Role>) -> Result<Role> {
         match role {
             Some(role) if role.phase != Phase::Deleted => Ok(role),

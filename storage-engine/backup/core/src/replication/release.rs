@@ -16,14 +16,18 @@ fn delete_snapshots(site: &dyn Site, volume: &str, is_meant: impl Fn(&str) -> bo
         .try_for_each(|name| site.delete_snapshot(volume, name))
 }
 
+/// A fenced volume keeps its rounds and its mark, for a release.
 pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
     site.dismiss_deleted(volume)?;
-    if site.state(volume)? == VolumeState::Outside {
-        return Ok(());
+    match site.state(volume)? {
+        VolumeState::Outside => Ok(()),
+        VolumeState::Fenced => site.dismiss(volume),
+        VolumeState::Open => {
+            delete_snapshots(site, volume, |_| true)?;
+            site.dismiss(volume)?;
+            site.add_mark(volume, &Mark::RELEASED)
+        }
     }
-    delete_snapshots(site, volume, |_| true)?;
-    site.dismiss(volume)?;
-    site.add_mark(volume, &Mark::RELEASED)
 }
 
 /// A fenced volume's mark. A salvage may have taken a former standby back to half a round.

@@ -1,10 +1,13 @@
 //! What users ask of a copy. Each request is one new role, which [`Replicator::step`] then carries out.
+//!
+//! The store can refuse that role. So a volume joins or is fenced before it, which is taken back after a refusal. A volume leaves only
+//! after it, since the role promises its lease until then. A repeated request finds those volumes in the role before.
 
 use std::collections::BTreeSet;
 
 use super::Replicator;
 use super::records::{Phase, Record, Role, Round, Settings};
-use super::release::dismiss;
+use super::release::{dismiss, preview_release, release};
 use super::site::VolumeState;
 use crate::error::{Error, Result};
 
@@ -52,7 +55,7 @@ impl Replicator<'_> {
         self.journal.repository.check_writable()?;
         let epoch: u64 = match self.journal.last_role()? {
             None => 0,
-            Some(role) if role.phase == Phase::Deleted => self.journal.clear(&role).map(|()| role.epoch)?,
+            Some(role) if role.phase == Phase::Deleted => self.finish_deletion(&role).map(|_| role.epoch)?,
             Some(role) if role.phase_of(self.site.id()) == Some(Phase::Primary) && role.settings == *settings => {
                 return self.enrol(settings, Some(settings));
             }
@@ -64,7 +67,7 @@ impl Replicator<'_> {
             }
         };
         self.enrol(settings, None)?;
-        self.journal.advance(Role {
+        let first: Role = Role {
             epoch,
             site: self.site.id().to_owned(),
             phase: Phase::Primary,
@@ -73,7 +76,10 @@ impl Replicator<'_> {
             since: epoch + 1,
             wait_s: 0,
             tenures: [].into(),
-        })
+        };
+        self.journal
+            .advance(first)
+            .inspect_err(|_| drop(self.take_enrolment_back(&settings.volumes)))
     }
 
     /// Changes the settings, on the primary. Volumes that are left out stay in both clusters.
@@ -83,20 +89,55 @@ impl Replicator<'_> {
         if role.phase_of(self.site.id()) != Some(Phase::Primary) {
             return Err(self.not_primary(&role));
         }
-        self.enrol(settings, Some(&role.settings))?;
         if role.settings == *settings {
-            return Ok(());
+            self.enrol(settings, Some(settings))?;
+            return self.dismiss_leavers(&role).map(drop);
         }
         self.guard()?;
-        self.shorten_leases(settings, &role.settings, asked_s)?;
-        role.settings
-            .volumes
-            .difference(&settings.volumes)
-            .try_for_each(|volume| dismiss(self.site, volume))?;
-        self.journal.advance(Role {
+        self.dismiss_leavers(&role)?;
+        self.enrol(settings, Some(&role.settings))?;
+        let joining: BTreeSet<String> = &settings.volumes - &role.settings.volumes;
+        let next: Role = Role {
             settings: settings.clone(),
-            ..role
-        })
+            ..role.clone()
+        };
+        self.shorten_leases(settings, &role.settings, asked_s)
+            .and_then(|()| self.journal.advance(next))
+            .inspect_err(|_| drop(self.take_enrolment_back(&joining)))?;
+        self.dismiss_leavers(&self.journal.role()?).map(drop)
+    }
+
+    /// After a failure. The role is read again, since the store may have taken it all the same, or another worker's.
+    fn take_enrolment_back(self, volumes: &BTreeSet<String>) -> Result<()> {
+        let role: Option<Role> = self.journal.last_role()?;
+        let own: Option<Role> = role.filter(|role| role.site == self.site.id() && role.phase != Phase::Deleted);
+        volumes
+            .difference(&own.map(|role| role.settings.volumes).unwrap_or_default())
+            .try_for_each(|volume| dismiss(self.site, volume))
+    }
+
+    /// Takes those volumes out of the copy that this primary has left out of the current role, and returns them.
+    fn dismiss_leavers(self, role: &Role) -> Result<BTreeSet<String>> {
+        let is_own =
+            |before: &Role| before.phase_of(self.site.id()) == Some(Phase::Primary) && before.site == role.site;
+        let Some(before) = self.journal.role_before(role)?.filter(is_own) else {
+            return Ok(BTreeSet::new());
+        };
+        let leavers: BTreeSet<String> = match role.phase {
+            Phase::Deleted => before.settings.volumes,
+            _ => &before.settings.volumes - &role.settings.volumes,
+        };
+        for volume in &leavers {
+            let (state, only): (VolumeState, BTreeSet<String>) = (self.site.state(volume)?, [volume.clone()].into());
+            // Another worker may have added it again.
+            self.journal.confirm(role)?;
+            // Its lease can expire before an interrupted request is repeated. Only a person releases one that needs a rollback.
+            if state == VolumeState::Fenced && preview_release(self.site, &only) == Ok(None) {
+                release(self.site, &only)?;
+            }
+            dismiss(self.site, volume)?;
+        }
+        Ok(leavers)
     }
 
     /// A promotion waits for as long as the role says. So a lease is set or shortened before the role says so, and extended afterwards.
@@ -134,13 +175,18 @@ impl Replicator<'_> {
         if !force {
             self.require_standby()?;
         }
-        if !force && let Err(refusal) = self.fence(&role, &role.settings.volumes, false) {
-            return self.guard().and(Err(refusal));
-        }
-        self.journal.advance(Role {
-            phase: Phase::Demoting,
-            ..role
-        })
+        let mut volumes = role.settings.volumes.iter();
+        volumes.try_for_each(|volume| self.require_promoted(&role, volume))?;
+        let begin = || {
+            if !force {
+                self.fence(&role, &role.settings.volumes, false)?;
+            }
+            self.journal.advance(Role {
+                phase: Phase::Demoting,
+                ..role.clone()
+            })
+        };
+        begin().or_else(|refusal| self.guard().and(Err(refusal)))
     }
 
     /// Refuses a failover if no other cluster is likely to complete its promotion.
@@ -271,20 +317,27 @@ impl Replicator<'_> {
     /// With `force` any cluster may, and the primary is then fenced.
     pub fn delete(self, force: bool) -> Result<BTreeSet<String>> {
         let role: Role = match self.journal.last_role()? {
-            Some(role) if role.phase == Phase::Deleted => return self.journal.clear(&role).map(|()| BTreeSet::new()),
+            Some(role) if role.phase == Phase::Deleted => return self.finish_deletion(&role),
             _ => self.guard()?,
         };
-        let released: BTreeSet<String> = match role.phase_of(self.site.id()) {
-            Some(Phase::Primary) => role.settings.volumes.clone(),
-            _ if force => BTreeSet::new(),
-            _ => return Err(self.not_primary(&role)),
-        };
-        released.iter().try_for_each(|volume| dismiss(self.site, volume))?;
-        self.journal.advance(Role {
+        if !force && role.phase_of(self.site.id()) != Some(Phase::Primary) {
+            return Err(self.not_primary(&role));
+        }
+        self.dismiss_leavers(&role)?;
+        let last: Role = Role {
             phase: Phase::Deleted,
             site: self.site.id().to_owned(),
-            ..role.clone()
-        })?;
-        self.journal.clear(&role).map(|()| released)
+            ..role
+        };
+        self.journal.advance(last.clone())?;
+        self.finish_deletion(&Role {
+            epoch: last.epoch + 1,
+            ..last
+        })
+    }
+
+    fn finish_deletion(self, role: &Role) -> Result<BTreeSet<String>> {
+        let released: BTreeSet<String> = self.dismiss_leavers(role)?;
+        self.journal.clear(role).map(|()| released)
     }
 }

@@ -75,8 +75,10 @@ impl Replicator<'_> {
     fn upload_all(self, role: &Role, record: &Record, name: &str) -> Result<Round> {
         // A demotion sends a round without letting clients in.
         if role.phase == Phase::Demoting {
-            let mut volumes = role.settings.volumes.iter();
-            volumes.try_for_each(|volume| self.require_whole(role, volume))?;
+            for volume in &role.settings.volumes {
+                self.require_promoted(role, volume)?;
+                self.require_whole(role, volume)?;
+            }
         }
         self.site.cut(&role.settings.volumes, name)?;
         let mut round: Round = Round {

@@ -97,7 +97,7 @@ pub trait Site: Sync {
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>>;
     /// Notes that the salvage which began this generation has left no half round.
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()>;
-    /// Creates or expands a standby volume. Refuses a volume of that name that has other data.
+    /// Creates or expands a standby volume. Refuses a volume of that name that somebody else uses.
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
     /// Gives a standby volume its primary's settings, as long as this is the latest token. `before` is of the round that it has.
     fn configure(&self, volume: &str, token: u64, shape: &Shape, before: Option<&Shape>) -> Result<()>;

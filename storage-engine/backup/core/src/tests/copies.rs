@@ -23,7 +23,7 @@ pub(super) fn volumes() -> BTreeSet<String> {
     VOLUMES.map(str::to_owned).into()
 }
 
-fn settings(fence_after_s: u64) -> Settings {
+pub(super) fn settings(fence_after_s: u64) -> Settings {
     Settings {
         volumes: volumes(),
         interval_s: 60,
@@ -47,7 +47,7 @@ impl Run {
         Self::leased(seed, 0)
     }
 
-    fn leased(seed: u64, fence_after_s: u64) -> Self {
+    pub(super) fn leased(seed: u64, fence_after_s: u64) -> Self {
         let run: Self = Self {
             world: World::new(seed),
             clusters: Mutex::default(),

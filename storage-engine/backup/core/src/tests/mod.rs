@@ -8,6 +8,7 @@ mod encryption;
 mod losses;
 mod lost_blocks;
 mod lost_rounds;
+mod members;
 mod releases;
 mod salvages;
 mod samples;

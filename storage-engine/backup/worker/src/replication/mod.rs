@@ -206,10 +206,6 @@ impl CopyWorker {
             let (mut sent, mut wait): (Option<(u64, Instant)>, Duration) = (None, Duration::ZERO);
             while pause(wait) {
                 let prepared: Result<()> = prepare();
-                if wait.is_zero() {
-                    // A first round can take hours, and needs a deadline too. The step meets the same errors.
-                    drop(self.report());
-                }
                 let stepped: Result<Duration> = self.step(&mut sent);
                 // At random, so that two workers do not interrupt each other for ever.
                 wait = stepped
@@ -223,6 +219,10 @@ impl CopyWorker {
     /// `sent` is the epoch and start of the last round. Returns the time until the next step.
     fn step(&self, sent: &mut Option<(u64, Instant)>) -> Result<Duration> {
         let (_turn, role, begun): (File, Role, Instant) = (self.turn()?, self.journal.role()?, Instant::now());
+        if sent.is_none_or(|(epoch, _)| epoch != role.epoch) {
+            // The first round of a new role or member can take hours, and needs a deadline too. The step meets the same errors.
+            drop(self.report());
+        }
         let interval: Duration = Duration::from_secs(role.settings.interval_s);
         let recent: Option<(u64, Instant)> = sent.filter(|(epoch, at)| *epoch == role.epoch && at.elapsed() < interval);
         match recent {

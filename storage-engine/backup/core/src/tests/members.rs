@@ -1,0 +1,93 @@
+//! Volumes that leave a copy, or come back into it, while a request is interrupted or a cluster is promoted.
+
+use super::copies::{Run, promote, settings};
+use super::sites::{Disk, roles};
+use crate::replication::{Phase, Replicator, Role, Settings};
+use crate::{Error, Result};
+
+type Request = fn(Replicator<'_>) -> Result<()>;
+
+/// Each takes the volume `wal` out of a copy with leases.
+const REMOVALS: [Request; 2] = [
+    |copy| copy.delete(false).map(drop),
+    |copy| {
+        copy.configure(&Settings {
+            volumes: ["data".to_owned()].into(),
+            ..settings(30)
+        })
+    },
+];
+
+fn wal(run: &Run, site: &'static str) -> Disk {
+    run.clusters.lock().unwrap().disks[&(site, "wal".to_owned())].clone()
+}
+
+/// Kills each removal at each of its requests in turn.
+fn after_each_kill(check: impl Fn(&Run, Request, &str)) {
+    for (number, removal) in REMOVALS.into_iter().enumerate() {
+        for life in 1.. {
+            let run: Run = Run::leased(8, 30);
+            run.sync();
+            run.world.state().lives.insert(0, life);
+            let removed: Result<()> = run.at("east", 0, removal);
+            run.world.state().lives.clear();
+            while run.world.state().land_late_request() {}
+            check(&run, removal, &format!("removal {number}, killed at request {life}"));
+            if removed.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_volume_keeps_its_lease_for_as_long_as_the_role_promises_it() {
+    after_each_kill(|run, _, case| {
+        if roles(&run.world).pop().is_some_and(|role| role.phase != Phase::Deleted) {
+            run.at("west", 0, |copy| promote(copy, true)).unwrap();
+        }
+        let violation: Option<String> = run.world.state().violations.first().cloned();
+        assert_eq!(violation, None, "{case}");
+    });
+}
+
+#[test]
+fn a_repeated_removal_frees_its_volumes_also_after_their_leases_have_expired() {
+    for pause_s in [0, 3600] {
+        after_each_kill(|run, removal, case| {
+            run.clusters.lock().unwrap().pass(pause_s);
+            run.at("east", 0, removal).unwrap();
+            let left: Disk = wal(run, "east");
+            assert!(left.is_dismissed && left.snapshots.is_empty(), "{case}");
+            assert_eq!((left.token, left.lease_end_s), (None, None), "{case}");
+        });
+    }
+}
+
+#[test]
+fn a_standby_that_has_missed_the_promotion_stays_fenced_wherever_its_download_was_killed() {
+    for life in 1.. {
+        let run: Run = Run::new(2);
+        run.sync();
+        run.write("east", 100);
+        run.at("east", 0, |copy| copy.step(true)).unwrap();
+        run.world.state().lives.insert(0, life);
+        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
+        run.world.state().lives.clear();
+        while run.world.state().land_late_request() {}
+        let key: (&str, String) = ("west", "wal".to_owned());
+        let binned: Disk = run.clusters.lock().unwrap().disks.remove(&key).unwrap();
+        run.at("west", 0, |copy| promote(copy, true)).unwrap();
+        run.clusters.lock().unwrap().disks.insert(key, binned);
+
+        let requests: [Request; 2] = [|copy| copy.step(true), |copy| copy.demote(true)];
+        for request in requests {
+            assert!(matches!(run.at("west", 0, request), Err(Error::Locked(_))), "{life}");
+        }
+        let role: Role = roles(&run.world).pop().unwrap();
+        assert!(wal(&run, "west").token.is_some() && role.phase == Phase::Primary);
+        if followed.is_ok() {
+            break;
+        }
+    }
+}
