@@ -16,7 +16,7 @@ use crate::compat::if_known;
 /// With all their labels, they fit in one command of the catalogue.
 const PAGE_VOLUMES: usize = 100;
 
-fn tenant_of(volume: &api::Volume) -> Option<&str> {
+pub(crate) fn tenant_of(volume: &api::Volume) -> Option<&str> {
     Some(volume.terms.as_ref()?.tenant.as_str()).filter(|tenant| !tenant.is_empty())
 }
 

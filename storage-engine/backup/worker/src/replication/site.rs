@@ -23,7 +23,9 @@ use super::standby::{self, Placement};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
+use crate::settings;
 use crate::source::Snapshots;
+use crate::space::tenant_of;
 
 /// The note with what [`crate::claims::objects`] needs.
 pub const MANIFEST_NOTE: &str = "cairn.storage/claim-manifest";
@@ -135,10 +137,15 @@ pub(super) fn admit(volume: &api::Volume, operation: Operation) -> Result<()> {
     }
 }
 
-/// As a worker leaves it that is killed right after creating it.
-fn is_untouched(volume: &api::Volume) -> bool {
+/// As a worker leaves it that is killed right after creating it, or an administrator who has placed it. No round could take back a
+/// larger size, and no tenant loses a volume to another.
+fn is_spare(volume: &api::Volume, shape: &Shape, size_bytes: u64) -> bool {
     let mut states = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
+    let primary: Option<String> = settings::read(&shape.notes).and_then(|(_, spec)| spec.tenant);
     volume.origin.is_none()
+        && volume.size_bytes <= size_bytes
+        && (volume.encryption.is_some() || !shape.encrypted)
+        && tenant_of(volume).is_none_or(|own| primary.is_none_or(|primary| primary == own))
         && states.all(|status| status.epoch == 0)
         && [COPY, COPY_LEFT, CLAIM]
             .iter()
@@ -277,7 +284,7 @@ impl Site for ClusterSite {
         }
         let found: api::Volume = self.served(volume)?;
         if !self.is_member(&found) {
-            if !is_untouched(&found) || (shape.encrypted && found.encryption.is_none()) {
+            if !is_spare(&found, shape, size_bytes) || !self.ready_snapshots(volume)?.is_empty() {
                 return Err(Error::Locked(format!(
                     "this cluster has a volume '{volume}' that is not part of the copy: delete it if you do not need it, or end the copy with `cairn copy delete --force`"
                 )));

@@ -5,6 +5,7 @@
 //!
 //! A primary that was promoted under an earlier release never got its predecessor's settings. Its defaults must not strip that
 //! volume's protection. So until either volume has had all of the other's settings, a default counts only if the primary has changed to it.
+//! A volume without a round has nothing to protect.
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
@@ -103,7 +104,8 @@ pub(super) fn configure(
         .changes_from(&present)
         .changes_from(&cluster.own_settings(&volume)?)
         .only(|setting| (setting.get)(&defaults).is_none_or(|value| Some(value) != (setting.get)(&present)));
-    let mut change: VolumeSpec = if was_configured || settings::is_configured(&shape.notes) {
+    let mut change: VolumeSpec = if was_configured || marks::is_empty(&volume) || settings::is_configured(&shape.notes)
+    {
         all.clone()
     } else {
         chosen(&all, earlier.as_ref())
