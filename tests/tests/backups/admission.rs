@@ -1,8 +1,9 @@
 //! A procedure is refused before its first step or not at all, and a success means that its result holds.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{ClusterOptions, wait};
+use serde_json::Value;
 
 use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{MIB, add_vault, alone, cairn, noisy, refused, typed};
@@ -21,6 +22,81 @@ fn a_standbys_own_label_does_not_stop_a_failover() -> Result<()> {
         east.ok("demote s3/shop")?;
         west.ok("promote s3/shop")?;
         ensure!(west.last()? == written && west.cluster.volume("data")?["bin_s"] == 9 * 86_400);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standby_takes_only_a_spare_volume_and_keeps_none_of_its_settings() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.round()?;
+        for (flags, next) in [
+            ("--size 12MiB", "volume list"),
+            ("--size 8MiB --tenant other", "volume list"),
+            ("--size 8MiB", "snapshot create data --name mine"),
+        ] {
+            typed(west.cluster, &format!("volume create data --replicas 1 {flags}"))?;
+            typed(west.cluster, next)?;
+            refused(west.copy("run s3/shop --once"), 6, &["not part of the copy"])?;
+            typed(west.cluster, "volume delete data --now --snapshots")?;
+        }
+        let spare: &str = "volume create data --size 4MiB --replicas 1 --bin 0 --iops 5000 --label owner=bob";
+        wait::until("the name is free", TIMEOUT, || typed(west.cluster, spare))?;
+        west.round()?;
+        let [primary, standby]: [Value; 2] = [east.cluster.volume("data")?, west.cluster.volume("data")?];
+        for field in ["/size_bytes", "/bin_s", "/limits", "/labels/owner"] {
+            ensure!(standby.pointer(field) == primary.pointer(field), "{field}: {standby}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_bucket_that_refuses_writes_leaves_a_copy_as_it_was() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.cluster.create_volume("new", MIB)?;
+        east.ok("set s3/shop --fence-after 1h")?;
+        east.round().and_then(|_| west.round())?;
+        east.gate.rules().refuses_writes = true;
+        for words in [
+            "demote s3/shop",
+            "set s3/shop data wal new",
+            "set s3/shop data",
+            "delete s3/shop",
+            "create s3/other new",
+        ] {
+            ensure!(east.copy(words).run()?.code != Some(0), "{words}");
+            ensure!(east.cluster.volume("new")?["replication"].is_null(), "{words}");
+            let wal: Value = east.cluster.volume("wal")?;
+            ensure!(
+                wal["attached_to"].is_null() && wal["replication"]["role"] == "Primary",
+                "{words}: {wal}"
+            );
+        }
+        east.gate.rules().refuses_writes = false;
+        ensure!(east.round()?["changed_bytes"] == 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        add_vault(cluster)?;
+        noisy(cluster, "v", MIB)?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
+        refused(cairn(cluster, "volume export v --iscsi"), 1, &["no engine listens"])?;
+        ensure!(cluster.volume("v")?["asleep"] == true);
+
+        noisy(cluster, "w", MIB)?;
+        typed(cluster, "volume protect w --points on")?;
+        let point: String = wait::until("it has a point", TIMEOUT, || {
+            let listed: Value = typed(cluster, "volume points w")?;
+            Ok(listed["points"][0]["name"].as_str().context("none")?.to_owned())
+        })?;
+        let words: String = format!("volume revert w --to {point} --undo-snapshot Monday");
+        refused(cairn(cluster, &words), 2, &["'Monday'"])?;
+        ensure!(typed(cluster, "snapshot list w")?["snapshots"][0].is_null());
         Ok(())
     })
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
 
+const FORBIDDEN: &str = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+
 /// Which requests count, by their first line.
 type Filter = fn(&str) -> bool;
 
@@ -22,6 +24,8 @@ pub(crate) struct Rules {
     passes: bool,
     /// Said instead of asking the server.
     pub(crate) answer: Option<String>,
+    /// As with read-only credentials.
+    pub(crate) refuses_writes: bool,
     /// Objects that came without a checksum.
     pub(crate) unchecked: usize,
     /// Added to each part of a request.
@@ -101,6 +105,12 @@ impl Gate {
             thread::sleep(delay);
             if let Some(answer) = &self.rules().answer {
                 client.write_all(answer.as_bytes())?;
+                break;
+            }
+            if self.rules().refuses_writes && buffer.starts_with(b"PUT /") {
+                // Its body is read, since closing the socket before would reset the connection.
+                client.write_all(FORBIDDEN.as_bytes())?;
+                io::copy(&mut client, &mut io::sink())?;
                 break;
             }
             if self.is_trapped(&String::from_utf8_lossy(&buffer[..length.min(1024)])) {

@@ -8,12 +8,13 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Credential, Export, PORTALS_MAX, Portal};
 use cairn_api::state::Operation;
-use cairn_catalogue::{Catalogue, NodeRecord, Sharer, SharingChange, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, NodeRecord, Sharer, SharingChange, TenancyCommand, VolumeRecord};
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use super::admission::Trial;
 use super::sharing::{acquire, by_id, commit, fence, granted};
-use crate::peers::{feature_gates, lookup, volume_state};
+use crate::peers::{feature_gates, lookup, route, volume_state};
 use crate::state::Engine;
 use crate::state::channels::Channels;
 use crate::tasks::SpawnBoxed as _;
@@ -57,6 +58,25 @@ pub(super) async fn choose_engine(
     let reply: api::TakeOverReply = granted(&volume, &asking)?;
     // The call that created the export may have stopped before it attached the volume.
     acquire(engine, &volume, None).await.map(|_| reply)
+}
+
+/// A sleeping volume is not woken for an export that would be refused afterwards.
+pub(super) async fn check_before_waking(
+    engine: &Arc<Engine>,
+    request: &api::ExportVolumeRequest,
+) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, &request.name).await?;
+    let Some(volume) = catalogue
+        .volume_by_name(&request.name)
+        .filter(|own| own.policy.tier.is_asleep)
+    else {
+        return Ok(());
+    };
+    portals(engine, &catalogue, volume).await?;
+    let export: Box<Export> = settings(&catalogue, volume, request.clone()).into();
+    let mut trial: Trial = Trial::new(&catalogue);
+    trial.run(&TenancyCommand::Wake(volume.group).into())?;
+    trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))
 }
 
 /// `ExportVolume`.

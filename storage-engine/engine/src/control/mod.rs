@@ -214,6 +214,7 @@ impl Control for ControlService {
 
     async fn share_volume(&self, request: Request<api::AttachVolumeRequest>) -> Reply<api::Attachment> {
         access::check_client(&request, &request.get_ref().client)?;
+        sharing::check(request.get_ref())?;
         sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         on_leader!(&self.engine, request, share_volume, |engine, request| sharing::share(
             &engine, request
@@ -222,6 +223,7 @@ impl Control for ControlService {
 
     async fn export_volume(&self, request: Request<api::ExportVolumeRequest>) -> Reply<api::IscsiTarget> {
         if !request.get_ref().remove {
+            iscsi::check_before_waking(&self.engine, request.get_ref()).await?;
             sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         }
         on_leader!(&self.engine, request, export_volume, |engine, request| iscsi::export(

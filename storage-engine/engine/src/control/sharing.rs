@@ -84,15 +84,20 @@ pub(super) async fn fence(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result
     }
 }
 
-/// On the meta leader: `ShareVolume`.
-pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeRequest) -> Result<api::Attachment, Status> {
-    let (generation, instead_of): (u64, u64) = (request.generation, request.instead_of);
-    ClientId::new(&request.client, generation).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if request.force || instead_of > generation {
+/// Refuses an invalid `ShareVolume`, before that wakes its volume.
+pub(super) fn check(request: &api::AttachVolumeRequest) -> Result<(), Status> {
+    ClientId::new(&request.client, request.generation).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if request.force || request.instead_of > request.generation {
         return Err(Status::invalid_argument(
             "a shared attachment cannot be forced, and instead_of cannot exceed its generation",
         ));
     }
+    Ok(())
+}
+
+/// On the meta leader: a `ShareVolume` that has passed [`check`].
+pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeRequest) -> Result<api::Attachment, Status> {
+    let (generation, instead_of): (u64, u64) = (request.generation, request.instead_of);
     let catalogue: Arc<Catalogue> = match instead_of {
         0 => feature_gates::catalogue_with(engine, Feature::Sharing).await?,
         _ => engine.meta.barrier().await?,
