@@ -15,6 +15,7 @@ mod label;
 mod locks;
 mod lost_blocks;
 mod overlap;
+mod policies;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
 mod records;

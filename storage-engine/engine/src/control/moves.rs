@@ -74,6 +74,10 @@ async fn to_pool(
     if let Some(volume) = unrecorded.filter(|_| feature_gates::are_known(engine, catalogue, Feature::Placement)) {
         engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
     }
+    // Otherwise its idle time would send it back to the cold pool at once.
+    if !["", pool].contains(&policy.terms.cold_pool.as_str()) {
+        engine.metrics.count_move(group.id);
+    }
     let change: PolicyChange = PolicyChange {
         pool: Some(pool.to_owned()),
         ..PolicyChange::default()

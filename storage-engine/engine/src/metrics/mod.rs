@@ -60,6 +60,8 @@ pub struct Metrics {
     traffic: Mutex<BTreeMap<DiskId, Arc<ThreadTraffic>>>,
     /// What earlier processes have counted for metering.
     pub(crate) earlier_traffic: OnceLock<cairn_api::control::Traffic>,
+    /// The moves that were asked for here, of volumes with a cold pool. Metering counts each as a request.
+    moves: Mutex<BTreeMap<GroupId, u64>>,
     /// Those of the stalled volumes that another node has taken over.
     taken_over: Mutex<BTreeSet<GroupId>>,
     recent: Mutex<Recent>,
@@ -278,6 +280,14 @@ impl Metrics {
         let own: Arc<()> = all.get(&group).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(group, Arc::downgrade(&own));
         own
+    }
+
+    pub(crate) fn count_move(&self, group: GroupId) {
+        *locked(&self.moves).entry(group).or_default() += 1;
+    }
+
+    pub(crate) fn moves(&self) -> BTreeMap<GroupId, u64> {
+        locked(&self.moves).clone()
     }
 
     pub(crate) fn connected(&self) -> Vec<GroupId> {

@@ -39,6 +39,9 @@ pub(crate) fn own(engine: &Engine) -> api::Traffic {
         sum.requests += own.read.requests + own.write.requests;
         sum.bytes += own.read.bytes + own.write.bytes;
     }
+    for (group, moves) in engine.metrics.moves() {
+        volumes.entry(group.get()).or_default().requests += moves;
+    }
     for group in engine.metrics.connected() {
         volumes.entry(group.get()).or_default().open = true;
     }

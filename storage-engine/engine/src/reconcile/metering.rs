@@ -97,8 +97,8 @@ async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
             reading.quota_bytes = snapshot_space::for_quota(&view, volume.group, status);
             (reading.is_open, reading.epoch) = (reading.is_open || !status.holder.is_empty(), status.epoch);
         }
-        // The time until the next sleep counts from the end of a wake or a restore.
-        reading.is_open |= volume.is_restoring();
+        // The time until the next sleep counts from the end of a wake, a restore or a stay in the bin.
+        reading.is_open |= volume.is_restoring() || volume.binned.is_some();
         bytes += reading.encoded_len() + 16;
         sample.readings.insert(volume.group.get(), reading);
         if bytes > COMMAND_BYTES_MAX / 4 {
