@@ -1,4 +1,4 @@
-//! Client-side safety checks for engines of an earlier release, on node removal and on changing a disk's pool.
+//! What earlier releases need, mostly client-side safety checks on node removal and on changing a disk's pool.
 //!
 //! Such an engine ignores the request field that asks for the check, even if it only forwards the request. So during a
 //! rolling upgrade the CLI checks instead. Until 551ba86.
@@ -10,6 +10,11 @@ use tonic::Response;
 
 use crate::context::Context;
 use crate::error::{CliError, Kind};
+
+/// Whether the `cairn` command in a pod has a flag. Releases cannot be told apart by their version there.
+pub(crate) fn knows_flag(help: &str, flag: &str) -> bool {
+    help.contains(flag)
+}
 
 /// Refuses to remove a silent node without which a volume has no quorum.
 pub(crate) async fn check_removal(context: &Context, node: &str, doing: &str) -> Result<(), CliError> {

@@ -12,7 +12,7 @@ pub enum SnapshotCommand {
     ///
     /// A snapshot is crash-consistent. It contains every write that was acknowledged before the command started, and
     /// none that is issued after it ends. A filesystem that the CSI driver has mounted is frozen for it, if possible.
-    /// The command is idempotent.
+    /// The command is idempotent: if the name exists, that snapshot stays as it is, without later writes.
     ///
     /// A group snapshot gives each volume a snapshot with the same name, taken at one instant. Write order is preserved
     /// across volumes: if it contains a write, it contains all writes that were acknowledged before that one was

@@ -31,7 +31,8 @@ pub enum VolumeCommand {
     /// You can write to the source or delete it at any time.
     ///
     /// It has all the settings of its source, except those that you name. It can be larger, but not smaller.
-    /// A clone of an encrypted volume uses the same data key, wrapped separately. The command is idempotent.
+    /// A clone of an encrypted volume uses the same data key, wrapped separately. The command is idempotent: a clone that
+    /// exists stays as it is, without later writes.
     #[command(after_help = "Examples:
   cairn volume clone data data-test                   of the volume as it is now
   cairn volume clone data@nightly restored            of a snapshot

@@ -60,12 +60,13 @@ impl Pod {
         }
         let what: String = format!("no {component} pod of Cairn runs a command{refusal}");
         let (index, help) = found.ok_or_else(|| CliError::new(Kind::Unavailable, what, "kubectl get cairn -o wide"))?;
-        // Those of earlier releases do not know the flag.
         let user: Option<&str> = user
             .as_ref()
             .and_then(|user| user["status"]["userInfo"]["username"].as_str());
         Ok(Self {
-            user: user.filter(|_| help.contains(ON_BEHALF_OF)).map(str::to_owned),
+            user: user
+                .filter(|_| crate::compat::knows_flag(&help, ON_BEHALF_OF))
+                .map(str::to_owned),
             ..pods.swap_remove(index)
         })
     }
