@@ -69,7 +69,12 @@ impl Replicator<'_> {
             .volumes
             .iter()
             .try_for_each(|volume| self.prune(role, &record, volume))?;
-        sent.and_then(|round| self.journal.expire(&round).map(|()| round))
+        let round: Round = sent?;
+        // Another worker may yet hand an earlier round of this demotion over. The next primary deletes them.
+        if role.phase != Phase::Demoting {
+            self.journal.expire(&round)?;
+        }
+        Ok(round)
     }
 
     fn upload_all(self, role: &Role, record: &Record, name: &str) -> Result<Round> {

@@ -441,6 +441,36 @@ fn a_paused_worker_neither_extends_nor_ends_a_lease() {
 }
 
 #[test]
+fn a_second_worker_does_not_delete_the_round_that_the_first_hands_over() {
+    for pause_at in 0.. {
+        let (run, calls): (Run, AtomicU32) = (Run::new(10), AtomicU32::new(0));
+        run.sync();
+        // With a lost block, each round has a backup of its own.
+        for (_, disk) in run.clusters.lock().unwrap().disks.iter_mut().take(1) {
+            disk.head.write(0..1, LOST);
+            disk.seen = content(&disk.head);
+        }
+        run.at("east", 0, |copy| copy.demote(false)).unwrap();
+        let site: Model<'_> = Model {
+            before_call: &|| {
+                if calls.fetch_add(1, Relaxed) == pause_at {
+                    run.world.state().losing = ("copies/shop/roles/", 1);
+                    assert!(run.at("east", 0, |copy| copy.step(true)).is_err());
+                }
+            },
+            ..run.model("east", 0)
+        };
+        let journal: &Journal = &Journal::new(run.world.repository(0), "shop").unwrap();
+        if (Replicator { journal, site: &site }).step(true).is_ok() {
+            run.at("west", 0, |copy| promote(copy, false)).unwrap();
+        }
+        if calls.load(Relaxed) <= pause_at {
+            break;
+        }
+    }
+}
+
+#[test]
 fn lost_objects_are_sent_again_or_a_promotion_takes_the_round_before() {
     for (folder, promotes) in ["packs/", "layers/", "backups/"]
         .into_iter()
