@@ -138,10 +138,17 @@ fn has_lost_lease(volume: &Volume) -> bool {
     volume.attached_to == STANDBY && lease.is_some() && lease != volume.labels.get(COPY_LEASE_OVER)
 }
 
-/// Whether a volume is fenced although its cluster was last known to be the primary.
-pub(crate) fn is_fenced_primary(volume: &Volume) -> bool {
-    let is_primary: bool = CopyReport::of(volume).is_some_and(|report| report.role == CopyRole::Primary);
-    has_lost_lease(volume) || (is_primary && volume.attached_to == STANDBY)
+/// The volumes that are fenced although their cluster was last known to be the primary. One that a failover has left behind keeps an
+/// older report.
+pub(crate) fn fenced_primaries(volumes: &[Volume]) -> impl Iterator<Item = &Volume> {
+    let by_report = copies(volumes).flat_map(|members| {
+        let newest: Option<CopyReport> =
+            CopyReport::newest(members.iter().copied()).filter(|report| report.role == CopyRole::Primary);
+        let is_current = move |own: &&Volume| newest.is_some() && CopyReport::of(own) == newest;
+        members.into_iter().filter(is_current)
+    });
+    let by_lease = volumes.iter().filter(|own| has_lost_lease(own));
+    by_lease.chain(by_report.filter(|own| own.attached_to == STANDBY && !has_lost_lease(own)))
 }
 
 /// A volume's part in a copy.

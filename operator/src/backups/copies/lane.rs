@@ -120,10 +120,15 @@ fn configure(copy: Replicator<'_>, mut wanted: Settings, may_create: bool) -> Re
     match copy.journal.last_role()?.filter(|role| role.phase != Phase::Deleted) {
         None if may_create => copy.create(&wanted),
         Some(role) if role.phase_of(copy.site.id()) == Some(Phase::Primary) => {
-            for volume in role.settings.volumes {
-                if copy.site.state(&volume)? != VolumeState::Outside {
-                    wanted.volumes.insert(volume);
+            let mut present: usize = 0;
+            for volume in &role.settings.volumes {
+                if copy.site.state(volume)? != VolumeState::Outside {
+                    wanted.volumes.insert(volume.clone());
+                    present += 1;
                 }
+            }
+            if wanted == role.settings && present == wanted.volumes.len() {
+                return Ok(());
             }
             copy.configure(&wanted)
         }

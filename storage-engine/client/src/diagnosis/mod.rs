@@ -21,7 +21,7 @@ pub use nodes::full_in_s;
 pub use observation::{Observation, activity};
 
 use crate::problems;
-use crate::reports::{copy_of, is_fenced_primary};
+use crate::reports::{copy_of, fenced_primaries};
 use crate::words::printable;
 
 /// A cluster's problems, the most urgent first.
@@ -37,7 +37,8 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     }
     rebuilds(&mut found, seen);
     nodes::present(&mut found, seen);
-    found.add_volumes("CopyFenced", ["is fenced", "are fenced"], with(is_fenced_primary));
+    let fenced = fenced_primaries(&seen.cluster.volumes);
+    found.add_volumes("CopyFenced", ["is fenced", "are fenced"], fenced);
     salvages(&mut found, seen);
     nodes::lost(&mut found, &seen.cluster);
     seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));

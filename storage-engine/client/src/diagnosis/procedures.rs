@@ -114,7 +114,8 @@ fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
             ),
         );
     }
-    let stray: Option<&&Volume> = members.iter().find(|own| !own.labels.contains_key(COPY_REPORT));
+    let is_stray = |own: &&Volume| !own.labels.contains_key(COPY_REPORT) && State::from(*own).access != Access::Fenced;
+    let stray: Option<&Volume> = members.iter().copied().find(is_stray);
     if let Some(stray) = stray.filter(|_| role == CopyRole::Primary && members.len() as u64 > volumes) {
         add(
             "CopyIncomplete",

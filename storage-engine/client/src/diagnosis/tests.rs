@@ -71,6 +71,10 @@ const FAULTS: &[(&str, Change)] = &[
         volume(it).attached_to = STANDBY.to_owned();
         copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
     }),
+    ("VolumeLeftFenced", |it| {
+        volume(it).attached_to = STANDBY.to_owned();
+        copy(it, "Primary 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
+    }),
     ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
     ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("CopyFenced", |it| { copy(it, "Primary 1 1 1000 900 1"); volume(it).attached_to = STANDBY.to_owned(); }),

@@ -16,6 +16,11 @@ pub(super) type Tokens = BTreeMap<String, u64>;
 impl Replicator<'_> {
     /// Renews a primary's leases and lets its clients in, or fences a former primary's. It is quick, and may run beside a long round.
     pub fn guard(self) -> Result<Role> {
+        self.journal.living(self.match_fences()?)
+    }
+
+    /// The same, and returns the last role, also of a deleted copy.
+    pub(super) fn match_fences(self) -> Result<Option<Role>> {
         let asked_s: u64 = self.site.now_s();
         let role: Option<Role> = self.journal.last_role()?;
         // Also if the new primary has deleted the copy since.
@@ -25,7 +30,7 @@ impl Replicator<'_> {
             self.site
                 .each(&tenure.volumes, &|volume| self.guard_volume(role, volume, asked_s))?;
         }
-        self.journal.living(role)
+        Ok(role)
     }
 
     /// Only renews the leases, for which no volume has to be available.

@@ -5,6 +5,7 @@
 //! | `records`, `journal` | what the repository says about a copy |
 //! | `site` | what a copy needs from its cluster |
 //! | `roles` | creation, demotion and promotion |
+//! | `membership` | volumes join before a role, and leave after it |
 //! | `fencing` | makes the volumes' fences match the role |
 //! | `send` | the primary's rounds |
 //! | `follow`, `difference`, `rewrite` | the standby's rounds |
@@ -15,6 +16,7 @@ mod difference;
 mod fencing;
 mod follow;
 mod journal;
+mod membership;
 mod records;
 mod release;
 mod rewrite;
@@ -44,7 +46,9 @@ pub struct Replicator<'a> {
 impl Replicator<'_> {
     /// Does what this cluster's role asks for now. A primary sends a round only if one `is_due`.
     pub fn step(self, is_due: bool) -> Result<()> {
-        let role: Role = self.guard()?;
+        let last: Option<Role> = self.match_fences()?;
+        last.iter().try_for_each(|role| self.dismiss_leavers(role).map(drop))?;
+        let role: Role = self.journal.living(last)?;
         match role.phase_of(self.site.id()) {
             Some(Phase::Primary) if is_due => self.send(&role).map(drop),
             Some(Phase::Primary) => Ok(()),

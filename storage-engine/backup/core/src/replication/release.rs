@@ -18,7 +18,6 @@ fn delete_snapshots(site: &dyn Site, volume: &str, is_meant: impl Fn(&str) -> bo
 
 /// A fenced volume keeps its rounds and its mark, for a release.
 pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
-    site.dismiss_deleted(volume)?;
     match site.state(volume)? {
         VolumeState::Outside => Ok(()),
         VolumeState::Fenced => site.dismiss(volume),

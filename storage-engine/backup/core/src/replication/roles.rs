@@ -1,13 +1,9 @@
 //! What users ask of a copy. Each request is one new role, which [`Replicator::step`] then carries out.
-//!
-//! The store can refuse that role. So a volume joins or is fenced before it, which is taken back after a refusal. A volume leaves only
-//! after it, since the role promises its lease until then. A repeated request finds those volumes in the role before.
 
 use std::collections::BTreeSet;
 
 use super::Replicator;
 use super::records::{Phase, Record, Role, Round, Settings};
-use super::release::{dismiss, preview_release, release};
 use super::site::VolumeState;
 use crate::error::{Error, Result};
 
@@ -79,7 +75,7 @@ impl Replicator<'_> {
         };
         self.journal
             .advance(first)
-            .inspect_err(|_| drop(self.take_enrolment_back(&settings.volumes)))
+            .inspect_err(|_| drop(self.take_enrolment_back(epoch, &settings.volumes)))
     }
 
     /// Changes the settings, on the primary. Volumes that are left out stay in both clusters.
@@ -91,7 +87,7 @@ impl Replicator<'_> {
         }
         if role.settings == *settings {
             self.enrol(settings, Some(settings))?;
-            return self.dismiss_leavers(&role).map(drop);
+            return self.finish_removal(&role).map(drop);
         }
         self.guard()?;
         self.dismiss_leavers(&role)?;
@@ -103,41 +99,8 @@ impl Replicator<'_> {
         };
         self.shorten_leases(settings, &role.settings, asked_s)
             .and_then(|()| self.journal.advance(next))
-            .inspect_err(|_| drop(self.take_enrolment_back(&joining)))?;
-        self.dismiss_leavers(&self.journal.role()?).map(drop)
-    }
-
-    /// After a failure. The role is read again, since the store may have taken it all the same, or another worker's.
-    fn take_enrolment_back(self, volumes: &BTreeSet<String>) -> Result<()> {
-        let role: Option<Role> = self.journal.last_role()?;
-        let own: Option<Role> = role.filter(|role| role.site == self.site.id() && role.phase != Phase::Deleted);
-        volumes
-            .difference(&own.map(|role| role.settings.volumes).unwrap_or_default())
-            .try_for_each(|volume| dismiss(self.site, volume))
-    }
-
-    /// Takes those volumes out of the copy that this primary has left out of the current role, and returns them.
-    fn dismiss_leavers(self, role: &Role) -> Result<BTreeSet<String>> {
-        let is_own =
-            |before: &Role| before.phase_of(self.site.id()) == Some(Phase::Primary) && before.site == role.site;
-        let Some(before) = self.journal.role_before(role)?.filter(is_own) else {
-            return Ok(BTreeSet::new());
-        };
-        let leavers: BTreeSet<String> = match role.phase {
-            Phase::Deleted => before.settings.volumes,
-            _ => &before.settings.volumes - &role.settings.volumes,
-        };
-        for volume in &leavers {
-            let (state, only): (VolumeState, BTreeSet<String>) = (self.site.state(volume)?, [volume.clone()].into());
-            // Another worker may have added it again.
-            self.journal.confirm(role)?;
-            // Its lease can expire before an interrupted request is repeated. Only a person releases one that needs a rollback.
-            if state == VolumeState::Fenced && preview_release(self.site, &only) == Ok(None) {
-                release(self.site, &only)?;
-            }
-            dismiss(self.site, volume)?;
-        }
-        Ok(leavers)
+            .inspect_err(|_| drop(self.take_enrolment_back(role.epoch, &joining)))?;
+        self.finish_removal(&self.journal.role()?).map(drop)
     }
 
     /// A promotion waits for as long as the role says. So a lease is set or shortened before the role says so, and extended afterwards.
@@ -177,6 +140,7 @@ impl Replicator<'_> {
         }
         let mut volumes = role.settings.volumes.iter();
         volumes.try_for_each(|volume| self.require_promoted(&role, volume))?;
+        self.dismiss_leavers(&role)?;
         let begin = || {
             if !force {
                 self.fence(&role, &role.settings.volumes, false)?;
@@ -337,7 +301,7 @@ impl Replicator<'_> {
     }
 
     fn finish_deletion(self, role: &Role) -> Result<BTreeSet<String>> {
-        let released: BTreeSet<String> = self.dismiss_leavers(role)?;
+        let released: BTreeSet<String> = self.finish_removal(role)?;
         self.journal.clear(role).map(|()| released)
     }
 }

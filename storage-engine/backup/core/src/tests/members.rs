@@ -1,8 +1,11 @@
 //! Volumes that leave a copy, or come back into it, while a request is interrupted or a cluster is promoted.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::copies::{Run, promote, settings};
-use super::sites::{Disk, roles};
-use crate::replication::{Phase, Replicator, Role, Settings};
+use super::sites::{Disk, Model, roles};
+use crate::replication::{Journal, Phase, Replicator, Role, Settings};
 use crate::{Error, Result};
 
 type Request = fn(Replicator<'_>) -> Result<()>;
@@ -62,6 +65,44 @@ fn a_repeated_removal_frees_its_volumes_also_after_their_leases_have_expired() {
             assert_eq!((left.token, left.lease_end_s), (None, None), "{case}");
         });
     }
+}
+
+#[test]
+fn a_worker_finishes_a_removal_however_often_it_is_killed() {
+    after_each_kill(|run, _, case| {
+        let is_removed: bool = roles(&run.world).len() > 1;
+        run.clusters.lock().unwrap().pass(3600);
+        for life in 1..30 {
+            run.world.state().lives.insert(0, life);
+            drop(run.at("east", 0, |copy| copy.step(false)));
+        }
+        run.world.state().lives.clear();
+        let left: Disk = wal(run, "east");
+        assert_eq!((left.is_dismissed, left.token), (is_removed, None), "{case}");
+    });
+}
+
+#[test]
+fn a_creation_that_another_worker_has_overtaken_dismisses_no_member() {
+    let run: Run = Run::leased(8, 30);
+    let (other, has_paused): (Settings, AtomicBool) = (settings(60), AtomicBool::new(false));
+    let at = |site: &Model<'_>, job: &dyn Fn(Replicator<'_>) -> Result<()>| {
+        let journal: &Journal = &Journal::new(run.world.repository(0), "other").unwrap();
+        job(Replicator { journal, site })
+    };
+    let paused: Model<'_> = Model {
+        before_call: &|| {
+            if !has_paused.swap(true, Relaxed) {
+                let sent = |copy: Replicator<'_>| copy.create(&other).and_then(|()| copy.step(true));
+                at(&run.model("east", 0), &sent).unwrap();
+                let taken = |copy: Replicator<'_>| copy.promote(copy.prepare_promotion(true)?.unwrap());
+                at(&run.model("west", 0), &taken).unwrap();
+            }
+        },
+        ..run.model("east", 0)
+    };
+    let overtaken: Result<()> = at(&paused, &|copy| copy.create(&settings(90)));
+    assert!(matches!(overtaken, Err(Error::Conflict(_))) && !wal(&run, "east").is_dismissed);
 }
 
 #[test]

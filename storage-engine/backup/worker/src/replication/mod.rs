@@ -160,6 +160,7 @@ impl CopyWorker {
     pub fn prepare_promotion(&self, force: bool) -> Result<Option<Promotion>> {
         let role: Role = self.journal.role()?;
         if matches!(role.phase_of(self.cluster.id()), None | Some(Phase::Demoted)) {
+            drop(self.report_lost_role());
             for volume in &role.settings.volumes {
                 let admit = |member| site::admit(&member, Operation::Promote);
                 self.cluster
@@ -218,7 +219,13 @@ impl CopyWorker {
 
     /// `sent` is the epoch and start of the last round. Returns the time until the next step.
     fn step(&self, sent: &mut Option<(u64, Instant)>) -> Result<Duration> {
-        let (_turn, role, begun): (File, Role, Instant) = (self.turn()?, self.journal.role()?, Instant::now());
+        let (_turn, begun): (File, Instant) = (self.turn()?, Instant::now());
+        let role: Role = self.journal.role().inspect_err(|error| {
+            // A deleted copy's volumes may still have to leave it.
+            if matches!(error, Error::NotFound(_)) {
+                drop(self.replicator().step(false));
+            }
+        })?;
         if sent.is_none_or(|(epoch, _)| epoch != role.epoch) {
             // The first round of a new role or member can take hours, and needs a deadline too. The step meets the same errors.
             drop(self.report());

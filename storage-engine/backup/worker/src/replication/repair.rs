@@ -13,6 +13,7 @@ use crate::repair::Repaired;
 impl CopyWorker {
     /// A step of the protocol between two repairs. Its round may be the first to meet a loss, and then lacks what the one before has.
     pub fn step_with_repairs(&self) -> Result<()> {
+        drop(self.report_lost_role());
         let before: Option<Round> = self.own_round();
         self.repair_from(before.as_ref());
         self.step_noting_obstacle(true)?;

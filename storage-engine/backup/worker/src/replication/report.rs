@@ -9,7 +9,7 @@ use cairn_backup_store::now_unix_s;
 use cairn_client::reports::{COPY_REPORT, CopyReport, CopyRole};
 
 use super::status::{GRACE_S, Status};
-use super::{CopyWorker, label_of};
+use super::{CopyWorker, Role, label_of};
 
 /// Clients are stopped during a failover, so a long interval must not delay its deadline.
 const FAILOVER_S_MAX: u64 = 300;
@@ -56,6 +56,17 @@ impl CopyWorker {
             }
         }
         Ok(status)
+    }
+
+    /// Replaces a former primary's report before its download, which can take hours. Its fence would count as a fault meanwhile.
+    pub(super) fn report_lost_role(&self) -> Result<()> {
+        let role: Role = self.journal.role()?;
+        let names = role.settings.volumes.iter().filter(|_| role.site != self.cluster.id());
+        let members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
+        if CopyReport::newest(&members).is_some_and(|report| report.role == CopyRole::Primary) {
+            self.report()?;
+        }
+        Ok(())
     }
 
     /// Ends the copy, and withdraws its problem. See [`super::Replicator::delete`].

@@ -139,17 +139,17 @@ pub(super) fn admit(volume: &api::Volume, operation: Operation) -> Result<()> {
 
 /// As a worker leaves it that is killed right after creating it, or an administrator who has placed it. No round could take back a
 /// larger size, and no tenant loses a volume to another.
-fn is_spare(volume: &api::Volume, shape: &Shape, size_bytes: u64) -> bool {
-    let mut states = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
+fn is_spare(found: &api::Volume, shape: &Shape, size_bytes: u64) -> bool {
+    let mut states = found.replicas.iter().filter_map(|replica| replica.status.as_ref());
     let primary: Option<String> = settings::read(&shape.notes).and_then(|(_, spec)| spec.tenant);
-    volume.origin.is_none()
-        && volume.size_bytes <= size_bytes
-        && (volume.encryption.is_some() || !shape.encrypted)
-        && tenant_of(volume).is_none_or(|own| primary.is_none_or(|primary| primary == own))
+    found.origin.is_none()
+        && found.size_bytes <= size_bytes
+        && (found.encryption.is_some() || !shape.encrypted)
+        && tenant_of(found).is_none_or(|own| primary.is_none_or(|primary| primary == own))
         && states.all(|status| status.epoch == 0)
         && [COPY, COPY_LEFT, CLAIM]
             .iter()
-            .all(|label| !volume.labels.contains_key(*label))
+            .all(|label| !found.labels.contains_key(*label))
 }
 
 impl Site for ClusterSite {
@@ -170,13 +170,16 @@ impl Site for ClusterSite {
     }
 
     fn state(&self, volume: &str) -> Result<VolumeState> {
-        Ok(
-            match if_found(self.served(volume))?.filter(|volume| self.is_member(volume)) {
-                None => VolumeState::Outside,
-                Some(volume) if State::from(&volume).access == Access::Fenced => VolumeState::Fenced,
-                Some(_) => VolumeState::Open,
-            },
-        )
+        let member: Option<api::Volume> = match self.member(volume)? {
+            // Only a member's leader is waited for.
+            Some(own) if own.leader.is_empty() => if_found(self.served(volume))?.filter(|own| self.is_member(own)),
+            member => member,
+        };
+        Ok(match member {
+            None => VolumeState::Outside,
+            Some(volume) if State::from(&volume).access == Access::Fenced => VolumeState::Fenced,
+            Some(_) => VolumeState::Open,
+        })
     }
 
     fn each(&self, volumes: &BTreeSet<String>, work: &(dyn Fn(&str) -> Result<()> + Sync)) -> Result<()> {
