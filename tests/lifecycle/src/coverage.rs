@@ -29,6 +29,16 @@ impl Coverage {
         }
     }
 
+    /// The operations that were tried in every state, and have never succeeded. The model does not promise that each does.
+    pub(crate) fn always_refused(&self) -> Vec<Operation> {
+        let is_refused = |operation: &Operation| {
+            let cells: [Option<&[bool; 2]>; State::ALL.len()] =
+                State::ALL.map(|state| self.0.get(&(*operation, state)));
+            cells.iter().all(|cell| *cell == Some(&[true, false]))
+        };
+        Operation::ALL.iter().copied().filter(is_refused).collect()
+    }
+
     pub(crate) fn print(&self) {
         let row = |operation: &Operation| -> Vec<String> {
             let cell = |state: State| match self.0.get(&(*operation, state)) {

@@ -103,6 +103,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         write_script(&binaries, finding.clone(), steps.clone(), options.shrink)?;
     }
     ensure!(new.is_empty(), "new kinds of findings: {}", new.len());
+    let refused: Vec<Operation> = coverage.always_refused();
+    ensure!(refused.is_empty(), "these have never succeeded: {refused:?}");
     Ok(())
 }
 

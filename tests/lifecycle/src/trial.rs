@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cairn_tests::Binaries;
-use serde_json::json;
 
 use crate::coverage::Coverage;
 use crate::finding::{Finding, Rule, Violation};
@@ -14,7 +13,7 @@ use crate::image::{Image, SECRET};
 use crate::model::{Content, Holder, Model, State};
 use crate::observation::Observation;
 use crate::step::{Name, Operation, Site, Step};
-use crate::world::{Outcome, World};
+use crate::world::{Outcome, World, items};
 
 /// A request that needs the backup or a round waits for a worker, and none runs.
 const FILLING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -293,10 +292,15 @@ impl Trial {
         let cluster = self.model()?.at(step.site);
         if step.operation == Operation::SetQuota
             && cluster.volumes.values().any(|volume| cluster.limits(volume))
-            && self.world.ask(step.site, "status")?["problems"] == json!([])
+            && items(&self.world.ask(step.site, "status")?["problems"]).all(|own| own["id"] != "QuotaNearlyUsed")
         {
-            let check: String = format!("expect true \"$(shown {} status '.problems != []')\"", step.site);
-            self.report(Rule::Diagnosis, "a tenant is over its quota, and all is well", &check);
+            let filter: &str = r#"any(.problems[]; .id == "QuotaNearlyUsed")"#;
+            let check: String = format!("expect true \"$(shown {} status '{filter}')\"", step.site);
+            self.report(
+                Rule::Diagnosis,
+                "a tenant is over its quota, and status does not say so",
+                &check,
+            );
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::{Client, Command, Dialect};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, keys, s3, wait};
@@ -21,6 +21,8 @@ use crate::step::{Name, Operation, Site, Step};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The exit code of `cairn` after which a change may or may not have happened.
 const UNAVAILABLE: i32 = 5;
+/// That of a panic, which is no refusal.
+const PANIC: i32 = 101;
 const LABELS_MAX: usize = 16;
 
 /// How a step has ended.
@@ -35,7 +37,7 @@ impl Outcome {
     fn of(ran: Result<Ran>) -> Self {
         match ran {
             Ok(ran) if ran.code == Some(0) => Self::Done,
-            Ok(ran) if ran.code.is_some_and(|code| code != UNAVAILABLE) => Self::Refused(ran.stderr),
+            Ok(ran) if ran.code.is_some_and(|code| ![UNAVAILABLE, PANIC].contains(&code)) => Self::Refused(ran.stderr),
             Ok(ran) => Self::Unknown(ran.stderr),
             Err(error) => Self::Unknown(error.to_string()),
         }
@@ -224,6 +226,13 @@ impl World {
             .args(["-rlaF", "-D", "skip", SECRET])
             .args(dirs)
             .run()?;
+        // Running engines may delete a file between its listing and its search.
+        let mut errors = ran.stderr.lines();
+        ensure!(
+            errors.all(|line| line.ends_with("No such file or directory")),
+            "{}",
+            ran.stderr
+        );
         Ok(ran.stdout.lines().any(|file| !file.ends_with("/exported")))
     }
 
