@@ -82,7 +82,11 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
         &format!("{{.items[?(@.metadata.name==\"{volume}\")].kind}}"),
         "",
     )?;
-    remote(cluster, "copy demote vault/default.db")?;
+    // A demotion is refused until a round has given this cluster the volume again.
+    remote(cluster, "copy run vault/default.db --once")?;
+    patiently("the other cluster is demoted", || {
+        remote(cluster, "copy demote vault/default.db")
+    })?;
     shows(cluster, "kubectl get pvc -l app=db", "Bound", 1)?;
     apply(
         cluster,
