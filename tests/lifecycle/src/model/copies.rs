@@ -219,10 +219,11 @@ impl Model {
         Some(())
     }
 
-    /// A cluster learns from the bucket that the other one was promoted, or that it is still the primary.
+    /// A cluster learns from the bucket that the other one was promoted, also if that has deleted the copy since, or that it is still
+    /// the primary.
     pub(super) fn match_fences_to_role(&mut self, step: &Step) {
         let reads_role: bool = step.operation.is_of_copy() || matches!(step.operation, CopyCreate | CopySet);
-        if reads_role && self.copy.as_ref().is_some_and(|copy| copy.primary != step.site) {
+        if reads_role && self.copy.as_ref().is_none_or(|copy| copy.primary != step.site) {
             let volumes = self.at_mut(step.site).volumes.values_mut();
             volumes
                 .filter(|volume| volume.role == Role::Primary)
