@@ -307,7 +307,7 @@ impl Trial {
 
     pub(crate) fn search_plaintext(&mut self) -> Result<()> {
         if self.world.has_plaintext()? {
-            let check: String = format!("! grep -rlaF {SECRET} ./*.disk ./*.d vault");
+            let check: String = format!("! grep -rlF {SECRET} ./*.disk ./*.d vault");
             self.report(Rule::Plaintext, "an encrypted volume's data is on a disk", &check);
         }
         Ok(())

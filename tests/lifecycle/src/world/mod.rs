@@ -222,8 +222,9 @@ impl World {
             return Ok(false);
         }
         let dirs = self.clusters.iter().map(Cluster::dir);
+        // As text, a disk's zeros would be one line, which grep holds in memory.
         let ran: Ran = Tool::new("grep")
-            .args(["-rlaF", "-D", "skip", SECRET])
+            .args(["-rlF", "-D", "skip", SECRET])
             .args(dirs)
             .run()?;
         // Running engines may delete a file between its listing and its search.
