@@ -36,7 +36,9 @@ impl Coverage {
                 State::ALL.map(|state| self.0.get(&(*operation, state)));
             cells.iter().all(|cell| *cell == Some(&[true, false]))
         };
-        Operation::ALL.iter().copied().filter(is_refused).collect()
+        // No step holds a revert open.
+        let reachable = Operation::ALL.iter().filter(|own| **own != Operation::CancelRevert);
+        reachable.copied().filter(is_refused).collect()
     }
 
     pub(crate) fn print(&self) {
