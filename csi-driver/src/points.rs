@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_api::control::CreatePointRequest;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::engine::{Client, Engines};
 use crate::protocol::csi::NodePublishVolumeRequest;
@@ -16,7 +16,11 @@ const POD_UID: &str = "csi.storage.k8s.io/pod.uid";
 /// For a volume that was created without points. Only the engine knows whether it has them now.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn before_pod(engines: &Engines, publish: &NodePublishVolumeRequest) -> Result<(), Status> {
+pub(crate) async fn before_pod(
+    engines: &Engines,
+    publish: &NodePublishVolumeRequest,
+    is_share: bool,
+) -> Result<(), Status> {
     let mode: Option<Mode> = publish
         .volume_capability
         .as_ref()
@@ -34,8 +38,33 @@ pub(crate) async fn before_pod(engines: &Engines, publish: &NodePublishVolumeReq
         client.create_point(request).await
     });
     if publish.volume_context.contains_key(RECOVERY_POINTS) {
-        return take.await.map(drop);
+        return take.await.map(drop).or_else(|status| excuse(status, is_share));
     }
     let _ = timeout(OPTIONAL_TIMEOUT, take).await;
     Ok(())
+}
+
+/// The NFS client of a shared filesystem has not attached the volume, so a node with a certificate of its own can never take its point.
+fn excuse(status: Status, is_share: bool) -> Result<(), Status> {
+    if is_share && status.code() == Code::PermissionDenied {
+        tracing::warn!(reason = status.message(), "a pod starts without a recovery point");
+        return Ok(());
+    }
+    Err(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_nfs_client_starts_without_a_point_and_only_if_it_may_take_none() {
+        let starts = |(code, is_share): (Code, bool)| excuse(Status::new(code, ""), is_share).is_ok();
+        let cases: [(Code, bool); 3] = [
+            (Code::PermissionDenied, true),
+            (Code::PermissionDenied, false),
+            (Code::Unavailable, true),
+        ];
+        assert_eq!(cases.map(starts), [true, false, false]);
+    }
 }

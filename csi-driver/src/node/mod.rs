@@ -266,8 +266,8 @@ impl Node for NodeService {
         }
         let staging = path("staging target path", &request.staging_target_path)?;
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
-        crate::points::before_pod(&self.engines, &request).await?;
         let shares: Option<Arc<Shares>> = self.shares_of(&id);
+        crate::points::before_pod(&self.engines, &request, shares.is_some()).await?;
         let work = async move {
             match shares {
                 Some(shares) => {
