@@ -2,15 +2,17 @@
 
 use std::fmt;
 
+use cairn_api::claims::SAME_VOLUME_MODE;
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
-use cairn_backup::{BackupId, BackupPath};
+use cairn_backup::settings::of_backup;
+use cairn_backup::{BackupId, BackupPath, Manifest, claims};
 use tonic::{Code, Status};
 
 use super::size::Range;
 use super::snapshots::SnapshotId;
 use super::{ControllerService, backups, required};
-use crate::capability::Use;
+use crate::capability::{Access, Use};
 use crate::protocol::csi::VolumeContentSource;
 use crate::protocol::csi::volume_content_source::Type;
 use crate::sector::SectorSize;
@@ -34,9 +36,11 @@ pub(super) struct Source {
     pub(super) was_encrypted: bool,
     /// What its content was written for, if that is known.
     pub(super) sector_size: Option<SectorSize>,
+    /// Whether it was a raw block volume, if its volume mode must not change.
+    pub(super) stays_block: Option<bool>,
 }
 
-/// Refuses a volume that nobody could ever put anything into.
+/// Refuses a volume that nobody could ever put anything into, and a forbidden change of the volume mode.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` with what to ask for.
@@ -44,6 +48,14 @@ pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status>
     if source.is_none() && uses.iter().all(|wanted| wanted.is_read_only) {
         let reason = "a read-only volume needs a source: ask for ReadWriteOnce, or name a dataSource";
         return Err(Status::invalid_argument(reason));
+    }
+    if let Some((source, is_block)) = source.and_then(|source| Some((source, source.stays_block?)))
+        && uses.iter().any(|wanted| (wanted.access == Access::Block) != is_block)
+    {
+        let mode: &str = if is_block { "Block" } else { "Filesystem" };
+        return Err(Status::invalid_argument(format!(
+            "backup {source} is of a volume with volumeMode: {mode}; ask for that mode"
+        )));
     }
     Ok(())
 }
@@ -67,13 +79,16 @@ impl Source {
         match &source.r#type {
             Some(Type::Snapshot(source)) => {
                 if let Some(path) = backups::path(&source.snapshot_id) {
-                    let (id, was_encrypted, sector_size) = service.backups.find(&path).await?;
+                    let (id, manifest): (BackupId, Manifest) = service.backups.find(&path).await?;
                     return Ok(Some(Self {
                         name: path.to_string(),
                         size_bytes: id.size_bytes,
                         backup: Some((path, id)),
-                        was_encrypted,
-                        sector_size: Some(sector_size),
+                        was_encrypted: manifest.subject.encrypted,
+                        sector_size: Some(SectorSize::of_spec(&of_backup(&manifest.subject))),
+                        stays_block: claims::stored(&manifest)
+                            .filter(|_| source.snapshot_id.ends_with(SAME_VOLUME_MODE))
+                            .map(|[_, volume]| volume["spec"]["volumeMode"] == "Block"),
                         ..Self::default()
                     }));
                 }

@@ -1,6 +1,7 @@
 //! What a source namespace has granted.
 
 use anyhow::Result;
+use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 
@@ -23,25 +24,30 @@ impl Granted {
     /// Refuses before anything else is read, so that no answer shows what the source namespace has.
     pub(super) async fn read(client: &Client, branch: &VolumeBranch) -> Result<Self> {
         let (from, to): (&str, String) = (&branch.spec.from, branch.namespace().unwrap_or_default());
-        match Self::of(
-            Api::namespaced(client.clone(), from)
-                .list(&ListParams::default())
-                .await?
-                .items,
-            &to,
-        ) {
-            _ if from == to => Ok(Self(None)),
-            Self(Some(none)) if none.is_empty() => {
-                refuse(format!("namespace {from} has no VolumeGrant with {to} in spec.to"))
-            }
+        if from == to {
+            return Ok(Self(None));
+        }
+        let grants: Vec<VolumeGrant> = Api::namespaced(client.clone(), from)
+            .list(&ListParams::default())
+            .await?
+            .items;
+        let namespace: Namespace = Api::all(client.clone()).get(&to).await?;
+        let uid: String = namespace.uid().unwrap_or_default();
+        match Self::of(grants, &to, &uid) {
+            Self(Some(none)) if none.is_empty() => refuse(format!(
+                "namespace {from} has no VolumeGrant with {to} in spec.to, and with {uid} in spec.uids if that is set"
+            )),
             granted => Ok(granted),
         }
     }
 
-    fn of(grants: Vec<VolumeGrant>, to: &str) -> Self {
-        let own = grants
-            .into_iter()
-            .filter(|grant| grant.metadata.deletion_timestamp.is_none() && grant.spec.to.iter().any(|name| name == to));
+    fn of(grants: Vec<VolumeGrant>, to: &str, uid: &str) -> Self {
+        let has = |list: &[String], wanted: &str| list.iter().any(|own| own == wanted);
+        let own = grants.into_iter().filter(|grant| {
+            grant.metadata.deletion_timestamp.is_none()
+                && has(&grant.spec.to, to)
+                && grant.spec.uids.as_ref().is_none_or(|uids| has(uids, uid))
+        });
         Self(
             own.map(|grant| grant.spec.claims)
                 .collect::<Option<Vec<Vec<String>>>>()
@@ -70,10 +76,21 @@ mod tests {
             json!({"to": ["dev"], "claims": ["b", ""]}),
         ];
         let grants: [VolumeGrant; 3] = specs.map(|spec| VolumeGrant::new("", serde_json::from_value(spec).unwrap()));
-        let covered = |to: &str| ["a", "b", "c", ""].map(|claim| Granted::of(grants.to_vec(), to).covers(claim));
+        let covered = |to: &str| ["a", "b", "c", ""].map(|claim| Granted::of(grants.to_vec(), to, "1").covers(claim));
         assert_eq!(
             ["qa", "dev", "de"].map(covered),
             [[true; 4], [true, true, false, false], [false; 4]]
+        );
+    }
+
+    #[test]
+    fn a_grant_with_uids_needs_both_the_name_and_the_uid() {
+        let spec: Value = json!({"to": ["qa"], "uids": ["1"]});
+        let grant: VolumeGrant = VolumeGrant::new("", serde_json::from_value(spec).unwrap());
+        let is_granted = |(to, uid): (&str, &str)| Granted::of(vec![grant.clone()], to, uid).covers("a");
+        assert_eq!(
+            [("qa", "1"), ("qa", "2"), ("dev", "1")].map(is_granted),
+            [true, false, false]
         );
     }
 }

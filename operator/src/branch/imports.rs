@@ -1,7 +1,7 @@
 //! The temporary VolumeSnapshots through which the ordinary provisioner creates a branch's volumes.
 
 use anyhow::Result;
-use cairn_api::claims::BRANCH_PREFIX;
+use cairn_api::claims::{BRANCH_PREFIX, SAME_VOLUME_MODE};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Client, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
@@ -56,11 +56,14 @@ impl Imports {
             "metadata": {"name": name, "ownerReferences": [branch.owner_ref(&())]},
             "spec": {"source": {"volumeSnapshotContentName": name}},
         });
+        // The mode may come from a `Backup`, which a tenant can write. A node must not mount what a tenant wrote to a raw volume.
+        let condition: &str = branch.spec.backup.as_ref().map_or("", |_| SAME_VOLUME_MODE);
+        let handle: String = format!("{}{condition}", volume.handle);
         let content: Value = json!({
             "apiVersion": version, "kind": "VolumeSnapshotContent",
             "metadata": {"name": name, "labels": {LABEL: branch.uid()}, "annotations": {SOURCE: volume.source}},
             "spec": {
-                "driver": DRIVER, "source": {"snapshotHandle": volume.handle}, "sourceVolumeMode": volume_mode,
+                "driver": DRIVER, "source": {"snapshotHandle": handle}, "sourceVolumeMode": volume_mode,
                 "deletionPolicy": "Retain",
                 "volumeSnapshotRef": {"name": name, "namespace": branch.namespace()},
             },

@@ -32,7 +32,7 @@ pub(super) async fn backup(client: &Client, cluster: &str, namespace: &str, name
             claim: own.claim.unwrap_or_default(),
             handle: own.handle,
             size_bytes: own.size_bytes,
-            volume_mode: None,
+            volume_mode: own.volume_mode,
         }))
 }
 

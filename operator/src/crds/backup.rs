@@ -216,6 +216,9 @@ pub(crate) struct BackupSpec {
     /// The PVC that was backed up, while it exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) claim: Option<String>,
+    /// That PVC's volume mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) volume_mode: Option<String>,
     /// The volume's size in bytes.
     pub(crate) size_bytes: i64,
     /// The point in time that it captures.

@@ -25,6 +25,10 @@ pub(crate) struct VolumeGrantSpec {
         inner(length(max = 63), regex(pattern = "^[a-z0-9][-a-z0-9]*$"))
     )]
     pub(crate) to: Vec<String>,
+    /// Only those of them that have one of these UIDs, so that a namespace which is created again has no access. Any UID, unless set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1000), inner(length(max = 63)))]
+    pub(crate) uids: Option<Vec<String>>,
     /// Only the PVCs of these names, with their snapshots and backups. All, unless set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1000))]
@@ -97,7 +101,7 @@ pub(crate) struct VolumeBranchSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub(crate) access_mode: Option<String>,
-    /// If the source PVC of a backup is gone: the volume mode that it had. The default is Filesystem.
+    /// The volume mode that the source PVC had, if that is gone and its Backup does not say. The default is Filesystem. No volume is created with another mode than its backup's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub(crate) volume_mode: Option<String>,

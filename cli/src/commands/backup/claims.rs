@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::control::Volume;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::origin_of;
-use cairn_backup::{
-    BackupId, Candidate, Cluster, Error, Filter, KUBERNETES_LABEL, Manifest, Matches, Origin, Repository, time_text,
-};
+use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
 use serde_json::{Value, json};
 
 use super::job::{Job, to_cli_error};
@@ -49,11 +47,6 @@ impl Found {
             time_text(self.id.created_unix_s)
         )
     }
-}
-
-/// The PVC and PersistentVolume that a schedule has stored with a backup.
-fn objects_of(manifest: &Manifest) -> Option<[Value; 2]> {
-    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
 }
 
 fn claim_of(objects: &[Value; 2]) -> &str {
@@ -154,7 +147,7 @@ fn warn_of_other_claims(repository: &Repository, args: &RestoreArgs, chosen: &[F
         }
         let objects: Option<[Value; 2]> = match repository.manifest(id) {
             Err(Error::Damaged { .. }) => None,
-            read => objects_of(&read?),
+            read => cairn_backup::claims::stored(&read?),
         };
         let Some(objects) = objects else { continue };
         seen.insert(&id.volume);
@@ -335,7 +328,9 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
             };
             readable.insert(&id.volume);
             let subject = &manifest.subject;
-            let Some(objects) = objects_of(&manifest) else { continue };
+            let Some(objects) = cairn_backup::claims::stored(&manifest) else {
+                continue;
+            };
             if objects[0]["metadata"]["namespace"] != namespace {
                 break;
             }

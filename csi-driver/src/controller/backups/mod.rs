@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
+use cairn_api::claims::SAME_VOLUME_MODE;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
@@ -24,7 +25,6 @@ use super::pending_snapshots::PendingSnapshots;
 use super::size::signed;
 use crate::engine::Engines;
 use crate::protocol::csi;
-use crate::sector::SectorSize;
 
 /// How long engines and store may be away: within the sidecars' time-out.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +33,8 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The backup that a snapshot's id names, if it is one's.
 pub(super) fn path(id: &str) -> Option<BackupPath> {
-    id.parse().ok().filter(|path: &BackupPath| path.name.is_some())
+    let handle: &str = id.strip_suffix(SAME_VOLUME_MODE).unwrap_or(id);
+    handle.parse().ok().filter(|path: &BackupPath| path.name.is_some())
 }
 
 /// Nothing is final to a sidecar that may have left something behind.
@@ -169,16 +170,15 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup that is not known to be damaged, whether its volume was encrypted, and its sector size. The check of a very large one may
+    /// A backup that is not known to be damaged, and its manifest. The check of a very large one may
     /// take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
-    pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool, SectorSize), Status> {
-        let (tell, told) = oneshot::channel::<(BackupId, bool, SectorSize)>();
+    pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, Manifest), Status> {
+        let (tell, told) = oneshot::channel::<(BackupId, Manifest)>();
         let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
-            let sector_size: SectorSize = SectorSize::of_spec(&of_backup(&manifest.subject));
             // The caller may have given up.
-            let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
+            let _ = tell.send((id.clone(), manifest.clone()));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is corrupt: {error}; recover a copy of that object, or take another backup"
@@ -187,7 +187,7 @@ impl Backups {
             }
         }));
         // Nothing is told only if the job has failed.
-        let found: Option<(BackupId, bool, SectorSize)> = told.await.ok();
+        let found: Option<(BackupId, Manifest)> = told.await.ok();
         match tokio::time::timeout(CHECK_TIME_MAX, check).await {
             Ok(checked) => checked.map_err(|error| Status::internal(error.to_string()))??,
             Err(_) => tracing::warn!(%path, "restoring before all of the backup's objects were found"),

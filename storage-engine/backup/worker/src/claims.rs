@@ -1,7 +1,15 @@
 //! Recreates a volume's Kubernetes objects from what the operator has noted of them.
 
 use cairn_api::labels::DRIVER;
+use cairn_backup_core::format::Manifest;
 use serde_json::{Value, json};
+
+use crate::create::KUBERNETES_LABEL;
+
+/// The PVC and the PersistentVolume that were stored with a backup.
+pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
+    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
+}
 
 /// The PersistentVolume and the PVC, each reserved for the other.
 pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {

@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use super::claims::claim;
-use super::printed::run;
-use super::typing::{apply, get, patiently, typed};
+use super::printed::{run, shows};
+use super::typing::{apply, await_fields, get, patiently, typed};
 use crate::cluster::Cluster;
 
 fn grant(cluster: &Cluster, namespace: &str, spec: &Value) -> Result<()> {
@@ -35,7 +35,14 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     for flags in ["tables", &restores[0], &restores[1]] {
         refused(flags, "granted")?;
     }
-    grant(cluster, "default", &json!({"to": ["staging"]}))?;
+    grant(
+        cluster,
+        "default",
+        &json!({"to": ["staging"], "uids": ["an earlier one"]}),
+    )?;
+    refused("", "in spec.uids")?;
+    let uid: String = get(cluster, "namespace/staging", "{.metadata.uid}")?;
+    grant(cluster, "default", &json!({"to": ["staging"], "uids": [uid]}))?;
     for flags in ["", &restores[0], &restores[1]] {
         println!("{}", run(cluster, &format!("{branch} {flags}"))?);
     }
@@ -73,4 +80,38 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         "kubectl cairn backup list vault | grep yearly && kubectl cairn snapshot list default/tables | grep snapshot-",
     )?;
     typed(cluster, "delete namespace staging --wait=false").map(drop)
+}
+
+/// Once the PVC `tables` is gone, a forged `Backup` does not change the volume mode of its backup.
+pub(super) fn prove_volume_mode(cluster: &Cluster) -> Result<()> {
+    let backup: String = get(cluster, "backups.cairn.storage", "{.items[0].metadata.name}")?;
+    let object: String = format!("backups.cairn.storage/{backup}");
+    await_fields(cluster, &object, "{.spec.volumeMode}", "Filesystem")?;
+    typed(cluster, "delete pod/tables pvc/tables --grace-period=1")?;
+    let forged: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "Backup", "metadata": {"name": "forged"}, "spec": {
+        "handle": get(cluster, &object, "{.spec.handle}")?, "claim": "tables", "volumeMode": "Block", "sizeBytes": 1 << 30, "damaged": false,
+    }});
+    let branch: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeBranch", "metadata": {"name": "raw"}, "spec": {
+        "from": "default", "backup": "forged", "claimName": "raw", "storageClassName": "cairn-immediate",
+    }});
+    let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "cairn-immediate"}, "provisioner": "csi.cairn.storage"});
+    apply(cluster, "raw", &format!("{class}\n{forged}\n{branch}"))?;
+    let refusal: &str = "is of a volume with volumeMode: Filesystem";
+    shows(
+        cluster,
+        &format!("kubectl describe pvc raw | grep -m1 '{refusal}'"),
+        refusal,
+        1,
+    )?;
+    typed(cluster, "delete volumebranch/raw pvc/raw backups.cairn.storage/forged")?;
+    run(
+        cluster,
+        &format!("kubectl cairn branch default --to default --backup {backup} --as again --class cairn-immediate"),
+    )?;
+    await_fields(
+        cluster,
+        "pvc/again",
+        "{.spec.volumeMode} {.status.phase}",
+        "Filesystem Bound",
+    )
 }

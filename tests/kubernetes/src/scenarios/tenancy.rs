@@ -118,7 +118,7 @@ fn forgeries(victim: &Victim, revision: &str) -> Vec<(&'static str, Value, Value
         ),
         (
             "Backup",
-            json!({"handle": backup, "claim": "own", "sizeBytes": 4096, "damaged": false}),
+            json!({"handle": backup, "claim": "own", "volumeMode": "Block", "sizeBytes": 4096, "damaged": false}),
             Value::Null,
         ),
         (

@@ -154,6 +154,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     progress::during("failover from another cluster, and failback", |_| {
         standby::prove(cluster, &url)
     })?;
+    progress::during("a backup keeps its volume mode", |_| branch::prove_volume_mode(cluster))?;
     progress::during("rollouts are undone with their data", |_| roll_back(cluster))?;
     progress::during("a VolumeRevert", |_| revert(cluster))?;
     progress::during("a namespace is deleted, and its PVCs come back", |_| undelete(cluster))?;
