@@ -17,9 +17,9 @@ use crate::scenarios::report::Report;
 use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
-    Hardware, NODES, alerts, backups, begin, claims, directories, drains, end, faults, getting_started, image_of,
-    installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin, pool_upgrades, real_node, removal,
-    requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
+    Hardware, NODES, alerts, backups, begin, claims, cloudnative_pg, directories, drains, end, faults, getting_started,
+    image_of, installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin, pool_upgrades, real_node,
+    removal, requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -71,6 +71,9 @@ pub(crate) struct Options {
     /// Only the bin, reverts, rollbacks, hooks, branches, copies and the isolation of tenants. No other run has them.
     #[arg(long, group = "only", conflicts_with = "short")]
     undo_only: bool,
+    /// Only CloudNativePG: a branch, a revert and an undeletion of its PVCs. No other run has it, since it is built from source first.
+    #[arg(long, group = "only", conflicts_with = "short")]
+    cloudnative_pg_only: bool,
     /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
     #[arg(long, group = "only", conflicts_with = "short")]
     teams_only: bool,
@@ -111,6 +114,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(salvage::NODES, |cluster, _, _| prove_salvage(cluster))]
     } else if options.velero_only {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
+    } else if options.cloudnative_pg_only {
+        vec![(3, |cluster, _, _| cloudnative_pg::prove(cluster))]
     } else if options.shared_only {
         vec![(3, |cluster, _, _| shared::prove(cluster))]
     } else if options.teams_only {
@@ -157,8 +162,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let shares: bool = options.shared_only || options.real_node_only;
     images.extend(shares.then(|| shared_filesystem::image(profile)).transpose()?);
     images.extend(
-        options
-            .undo_only
+        (options.undo_only || options.cloudnative_pg_only)
             .then(crate::cluster::images::write_postgres)
             .transpose()?,
     );

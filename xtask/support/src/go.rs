@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use cairn_tests::Tool;
 use cairn_tests::go::{QUICKLY, VARIABLES};
 use clap::ValueEnum;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::{caches, conda, hex, paths, progress, root};
@@ -17,6 +19,8 @@ use crate::{caches, conda, hex, paths, progress, root};
 const MODULES: &str = "tests/kubernetes/tools";
 /// Velero's module. It is apart from the others, so that a change of either builds nothing of the other.
 const VELERO_MODULE: &str = "tests/kubernetes/velero";
+/// CloudNativePG's, likewise.
+const CLOUDNATIVE_PG_MODULE: &str = "tests/kubernetes/cloudnative-pg";
 /// What the programs say of themselves. Helm refuses charts that ask for a version if this one is missing.
 const KUBERNETES_VERSION: &str = "v1.36.7";
 /// How many bytes of the hash name the folder.
@@ -163,6 +167,11 @@ const VELERO: [Program; 2] = [
     ),
 ];
 
+const CLOUDNATIVE_PG: [Program; 1] = [program(
+    "manager",
+    "github.com/cloudnative-pg/cloudnative-pg/cmd/manager",
+)];
+
 impl Group {
     fn batches(self) -> &'static [Batch] {
         match self {
@@ -293,17 +302,34 @@ pub fn ensure_built(groups: &[Group], origin: Origin) -> Result<PathBuf> {
 
 /// The folder that holds Velero and its plug-in for S3, which are built first if they are missing.
 pub fn velero() -> Result<PathBuf> {
-    let module: PathBuf = root().join(VELERO_MODULE);
-    let dir: PathBuf = caches()?.join("velero").join(hash(&module)?);
+    ensure_apart("Velero", VELERO_MODULE, &VELERO)
+}
+
+/// CloudNativePG's operator, which is built first if it is missing, and the manifest that installs it.
+pub fn cloudnative_pg() -> Result<(PathBuf, String)> {
+    let dir: PathBuf = ensure_apart("CloudNativePG", CLOUDNATIVE_PG_MODULE, &CLOUDNATIVE_PG)?;
+    let download: Tool = Tool::new("go").args(["mod", "download", "-json", "github.com/cloudnative-pg/cloudnative-pg"]);
+    let module: Value = serde_json::from_str(&download.dir(&root().join(CLOUDNATIVE_PG_MODULE)).ok()?.stdout)?;
+    let [source, version]: [&str; 2] = ["Dir", "Version"].map(|key| module[key].as_str().unwrap_or_default());
+    let path: String = format!("{source}/releases/cnpg-{}.yaml", version.trim_start_matches('v'));
+    let manifest: String = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    Ok((dir.join(CLOUDNATIVE_PG[0].name), manifest))
+}
+
+/// The folder with the programs of a module that only one test needs.
+fn ensure_apart(title: &str, module: &str, programs: &'static [Program]) -> Result<PathBuf> {
+    let module: PathBuf = root().join(module);
+    let dir: PathBuf = caches()?.join(title.to_lowercase()).join(hash(&module)?);
     let _lock: File = paths::lock(&dir)?;
-    let missing: Vec<&Program> = absent(&dir, &VELERO);
+    let missing: Vec<&Program> = absent(&dir, programs);
     if !missing.is_empty() {
         check_go()?;
         let mut command: Command = Command::new("go");
         command.current_dir(module).envs(VARIABLES);
-        progress::during("Velero built from its Go modules (once a machine)", |activity| {
-            build(&dir, command, &[QUICKLY], &missing, activity)
-        })?;
+        progress::during(
+            &format!("{title} built from its Go modules (once a machine)"),
+            |activity| build(&dir, command, &[QUICKLY], &missing, activity),
+        )?;
     }
     Ok(dir)
 }

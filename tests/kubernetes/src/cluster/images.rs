@@ -72,6 +72,17 @@ pub(crate) fn write_suite(dir: &Path, agnhost: &Path) -> Result<[PathBuf; 2]> {
     Ok(paths)
 }
 
+/// The folder of Debian's newest PostgreSQL, below the root that has it. Its name is the major version.
+fn postgres_home() -> Result<String> {
+    let newest: Tool = Tool::new("sh").args(["-ec", "ls -dv usr/lib/postgresql/* | tail -1"]);
+    Ok(newest.dir(&apt::postgres_root()?).ok()?.stdout.trim().to_owned())
+}
+
+/// The second name of the image `postgres:test`. Database operators take the version from the tag.
+pub(crate) fn postgres_by_version() -> Result<String> {
+    Ok(postgres_home()?.replace("usr/lib/postgresql/", "docker.io/library/postgres:"))
+}
+
 /// Writes the image `postgres:test`, with Debian's PostgreSQL in `/postgres`, and says where it is.
 pub(crate) fn write_postgres() -> Result<PathBuf> {
     let root: PathBuf = apt::postgres_root()?;
@@ -83,12 +94,17 @@ pub(crate) fn write_postgres() -> Result<PathBuf> {
             .map(|ran| ran.stdout)
     };
     let mut layer: Layer = busybox()?;
-    let home: String = list("ls -d usr/lib/postgresql/* | tail -1")?.trim().to_owned();
+    let home: String = postgres_home()?;
     let programs: String = [
         "bin/initdb",
         "bin/postgres",
         "bin/pg_ctl",
         "bin/psql",
+        "bin/pg_basebackup",
+        "bin/pg_controldata",
+        "bin/pg_isready",
+        "bin/pg_rewind",
+        "lib/libpqwalreceiver.so",
         "lib/plpgsql.so",
         "lib/dict_snowball.so",
     ]
@@ -112,11 +128,12 @@ pub(crate) fn write_postgres() -> Result<PathBuf> {
         }
     }
     layer.link("postgres", format!("/{home}/bin"));
+    layer.link("usr/local/bin", format!("/{home}/bin"));
     layer.text("etc/passwd", "postgres:x:999:999::/tmp:/bin/sh\n");
     layer.dir("var/run/postgresql", 0o1777);
     layer.dir("usr/share/zoneinfo", 0o755);
     let image: Image = Image {
-        names: vec!["docker.io/library/postgres:test".to_owned()],
+        names: vec!["docker.io/library/postgres:test".to_owned(), postgres_by_version()?],
         entrypoint: vec!["/bin/sh".to_owned()],
         labels: Vec::new(),
         layers: vec![layer],

@@ -6,6 +6,7 @@ pub(crate) mod backups;
 mod branch;
 mod changed_blocks;
 pub(crate) mod claims;
+pub(crate) mod cloudnative_pg;
 pub(crate) mod copies;
 pub(crate) mod directories;
 pub(crate) mod drains;

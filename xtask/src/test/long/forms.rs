@@ -45,6 +45,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-pools", &["kube", "--scratch", "test", "--pools-only"]),
     kube("kube-scale", &["kube", "--scratch", "test", "--scale-only"]),
     kube("kube-velero", &["kube", "--scratch", "test", "--velero-only"]),
+    kube("kube-cloudnative-pg", &["kube", "--scratch", "test", "--cloudnative-pg-only"]),
     kube("kube-throttled", &["kube", "--scratch", "year", "--months", "0", "--throttle-cpu", "10", "--throttle-disk", "50"]),
     kube("kube-e2e", &["kube", "--scratch", "e2e", "--anew"]),
     tests(Part::Backups, "object-stores", "backups", &["--ignored", "stores::"]).needs(&[Clients, S3, ObjectStores]),

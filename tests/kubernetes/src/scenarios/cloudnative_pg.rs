@@ -1,0 +1,170 @@
+//! CloudNativePG's own operator runs a primary and a replica, each on two PVCs. It must adopt a branch and undeleted PVCs, and go on
+//! after a revert. The steps are those of `docs/kubernetes/database-operators.md`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_release::oci::{Image, Layer};
+use cairn_support::{go, progress, root};
+use serde_json::{Value, json};
+
+use super::printed::{run, shows};
+use super::typing::{apply, patiently, typed};
+use super::{installation, plugin};
+use crate::cluster::{Cluster, images};
+
+const MANUAL: &str = "docs/kubernetes/database-operators.md";
+const INSTANCES: [&str; 2] = ["pg-1", "pg-2"];
+
+pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
+    plugin::install_built(cluster)?;
+    progress::during("helm install", |_| {
+        installation::install(cluster, &["preflight.enabled=false", "branches.enabled=true"])
+    })?;
+    progress::during("CloudNativePG", |_| install(cluster))?;
+    progress::during("a primary and a replica", |_| {
+        typed(cluster, "create namespace shop")?;
+        deploy(cluster, "shop")?;
+        await_healthy(cluster, "shop")?;
+        query(
+            cluster,
+            "shop",
+            "create table orders as select generate_series(1, 100) as id",
+        )?;
+        has_orders(cluster, "shop", 100)
+    })?;
+    progress::during("it adopts a branch", |_| branch(cluster))?;
+    progress::during("its PVCs are reverted", |_| revert(cluster))?;
+    progress::during("it adopts undeleted PVCs", |_| undelete(cluster))
+}
+
+/// The release's manifest, with an image of the operator that was built here.
+fn install(cluster: &Cluster) -> Result<()> {
+    let (program, manifest): (PathBuf, String) = go::cloudnative_pg()?;
+    let name: Option<&str> = manifest.lines().find_map(|line| line.trim().strip_prefix("image: "));
+    let architecture: &str = if cfg!(target_arch = "aarch64") {
+        "arm64"
+    } else {
+        "amd64"
+    };
+    let mut layer: Layer = Layer::default();
+    layer.program(format!("operator/manager_{architecture}"), program);
+    layer.link("manager", format!("operator/manager_{architecture}"));
+    let archive: PathBuf = cluster.commands().join("cloudnative-pg.tar");
+    let image: Image = Image {
+        names: vec![name.context("the manifest names no image")?.to_owned()],
+        layers: vec![layer],
+        ..Image::default()
+    };
+    image.write(&archive)?;
+    cluster.load(&archive)?;
+    let manifest: String = manifest
+        .replace("imagePullPolicy: Always", "imagePullPolicy: Never")
+        .replace("limits:\n            cpu: 100m", "limits:");
+    fs::write(cluster.commands().join("cloudnative-pg.yaml"), manifest)?;
+    run(cluster, "kubectl apply --server-side -f cloudnative-pg.yaml")?;
+    typed(
+        cluster,
+        "rollout status -n cnpg-system deployment/cnpg-controller-manager --timeout=30s",
+    )
+    .map(drop)
+}
+
+fn deploy(cluster: &Cluster, namespace: &str) -> Result<()> {
+    let storage: Value = json!({"size": "128Mi", "storageClass": "cairn"});
+    let object: Value = json!({
+        "apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": "pg", "namespace": namespace},
+        "spec": {
+            "instances": INSTANCES.len(), "imageName": images::postgres_by_version()?, "postgresUID": 999, "postgresGID": 999,
+            "storage": storage, "walStorage": storage, "smartShutdownTimeout": 5,
+            "bootstrap": {"initdb": {"walSegmentSize": 1}},
+            "postgresql": {"parameters": {"shared_buffers": "8MB", "wal_keep_size": "8MB", "max_wal_size": "16MB", "min_wal_size": "4MB"}},
+        },
+    });
+    apply(cluster, "pg", &object.to_string())
+}
+
+/// Runs SQL on the primary.
+fn query(cluster: &Cluster, namespace: &str, sql: &str) -> Result<String> {
+    let primary: String = typed(
+        cluster,
+        &format!("get -n {namespace} clusters.postgresql.cnpg.io/pg -o jsonpath={{.status.currentPrimary}}"),
+    )?;
+    run(
+        cluster,
+        &format!("kubectl exec -n {namespace} {primary} -c postgres -- psql -Atc '{sql}'"),
+    )
+}
+
+fn await_healthy(cluster: &Cluster, namespace: &str) -> Result<()> {
+    shows(
+        cluster,
+        &format!("kubectl get pods -n {namespace} -l cnpg.io/podRole=instance"),
+        " 1/1 ",
+        INSTANCES.len(),
+    )
+}
+
+/// Both instances have so many orders. One more is then taken and replicated, which shows that they still share a history.
+fn has_orders(cluster: &Cluster, namespace: &str, count: u32) -> Result<()> {
+    let everywhere = |count: u32| {
+        INSTANCES.iter().try_for_each(|pod| {
+            patiently(&format!("{namespace}/{pod} has {count} orders"), || {
+                let line: String =
+                    format!("kubectl exec -n {namespace} {pod} -c postgres -- psql -Atc 'select count(*) from orders'");
+                let found: String = run(cluster, &line)?;
+                ensure!(found.trim() == count.to_string(), "it has {found}");
+                Ok(())
+            })
+        })
+    };
+    await_healthy(cluster, namespace)?;
+    everywhere(count)?;
+    query(cluster, namespace, "insert into orders values (0)")?;
+    everywhere(count + 1)
+}
+
+/// Runs the manual's command that has these words.
+fn printed(cluster: &Cluster, words: &str) -> Result<()> {
+    let manual: String = fs::read_to_string(root().join(MANUAL))?;
+    let mut commands = manual.lines().filter_map(|line| line.strip_prefix("    kubectl "));
+    let command: &str = commands
+        .find(|line| line.contains(words))
+        .with_context(|| format!("{MANUAL} has no command with '{words}'"))?;
+    print!("{}", run(cluster, &format!("kubectl {command}"))?);
+    Ok(())
+}
+
+fn branch(cluster: &Cluster) -> Result<()> {
+    let grant: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeGrant", "metadata": {"name": "staging", "namespace": "shop"}, "spec": {"to": ["staging"]}});
+    apply(cluster, "grant", &grant.to_string())?;
+    printed(cluster, "cairn branch")?;
+    deploy(cluster, "staging")?;
+    has_orders(cluster, "staging", 101)?;
+    typed(cluster, "delete namespace staging --wait=false")?;
+    has_orders(cluster, "shop", 101)
+}
+
+fn revert(cluster: &Cluster) -> Result<()> {
+    printed(cluster, "snapshot create")?;
+    query(cluster, "shop", "drop table orders")?;
+    printed(cluster, "hibernation=on")?;
+    let manual: String = fs::read_to_string(root().join(MANUAL))?;
+    let block: Option<(&str, &str)> = manual
+        .split_once("```yaml\n")
+        .and_then(|(_, rest)| rest.split_once("```"));
+    apply(cluster, "revert", block.context("the manual shows no VolumeRevert")?.0)?;
+    shows(cluster, "kubectl get volumerevert -n shop -o wide", " Reverted ", 1)?;
+    printed(cluster, "hibernation=off")?;
+    has_orders(cluster, "shop", 102)
+}
+
+/// The PVCs belong to the `Cluster`, and are deleted with it.
+fn undelete(cluster: &Cluster) -> Result<()> {
+    printed(cluster, "delete clusters")?;
+    shows(cluster, "kubectl get pvc -n shop -o name", "pg-", 0)?;
+    printed(cluster, "cairn undelete")?;
+    deploy(cluster, "shop")?;
+    has_orders(cluster, "shop", 103)
+}
