@@ -1,10 +1,11 @@
 //! What is purged from the bin: entries that have expired, that exceed a limit, or whose space a disk needs.
 //!
 //! What is purged early is temporary, or else comes from the tenant that holds most. So one tenant's deletions do not end the retention
-//! of all others.
+//! of all others. Jobs that each have a namespace are many small tenants, though, among which any new deletion would hold most. So a
+//! tenant is spared while older entries far outweigh its own.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
@@ -19,6 +20,8 @@ pub const VOLUMES_MAX: usize = 2000;
 pub const SNAPSHOTS_EACH_MAX: usize = 100;
 /// An entry must also have looked expired for this part of its time, on a monotonic clock.
 const GRACE_PART: u64 = 24;
+/// A tenant is spared while older entries hold more than so many times as much. So none takes more than a ninth of the bin from others.
+const SPARED_RATIO: u64 = 8;
 /// A disk keeps this part of its capacity free of the bin, up to so many bytes.
 const HEADROOM_PART: u64 = 8;
 const HEADROOM_BYTES_MAX: u64 = 64 << 30;
@@ -82,41 +85,53 @@ struct Share {
     /// Its temporary volumes are a share of their own.
     is_temporary: bool,
     held: u64,
-    /// The oldest first. Of two shares that hold the same, the one with the older entry is the greater.
-    entries: Reverse<VecDeque<((Binned, Item), u64)>>,
+    /// The positions of its entries, the oldest first. Of two shares that hold the same, the one with the older entry is the greater.
+    entries: Reverse<VecDeque<usize>>,
 }
 
-/// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most.
+/// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most, or if that is spared, of all.
 /// `entries` come oldest first, each with what it frees, in the unit of `wanted`.
 pub fn evict(
     catalogue: &Catalogue,
     entries: impl IntoIterator<Item = ((Binned, Item), u64)>,
     mut wanted: u64,
 ) -> Vec<(Binned, Item)> {
+    let (entries, mut amounts): (Vec<(Binned, Item)>, Vec<u64>) = entries.into_iter().unzip();
     let mut tenants: BTreeMap<(bool, Option<&str>), Share> = BTreeMap::new();
-    for ((binned, item), amount) in entries {
+    for (position, (_, item)) in entries.iter().enumerate() {
         let volume = catalogue.volumes.get(&item.group);
         let is_temporary: bool = volume.is_some_and(|volume| volume.policy.protection.temporary == Some(true));
         let share: &mut Share = tenants
             .entry((is_temporary, volume.map(|volume| volume.policy.terms.tenant.as_str())))
             .or_default();
         share.is_temporary = is_temporary;
-        share.held += amount;
-        share.entries.0.push_back(((binned, item), amount));
+        share.held += amounts[position];
+        share.entries.0.push_back(position);
     }
-    let mut shares: BinaryHeap<Share> = tenants.into_values().collect();
+    let mut shares: Vec<Share> = tenants.into_values().collect();
     let mut chosen: Vec<(Binned, Item)> = Vec::new();
     while wanted > 0
-        && let Some(mut largest) = shares.pop()
+        && let Some(share) = next_to_give(&mut shares, &amounts)
+        && let Some(position) = share.entries.0.pop_front()
     {
-        if let Some((entry, amount)) = largest.entries.0.pop_front() {
-            chosen.push(entry);
-            wanted = wanted.saturating_sub(amount);
-            largest.held -= amount;
-            shares.push(largest);
-        }
+        let amount: u64 = std::mem::take(&mut amounts[position]);
+        chosen.push(entries[position]);
+        wanted = wanted.saturating_sub(amount);
+        share.held -= amount;
     }
     chosen
+}
+
+/// `amounts` has 0 for the entries that are chosen already.
+fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a mut Share> {
+    shares.retain(|share| !share.entries.0.is_empty());
+    let largest: &Share = shares.iter().max()?;
+    let older: u64 = amounts[..largest.entries.0[0]].iter().sum();
+    if largest.is_temporary || older <= largest.held.saturating_mul(SPARED_RATIO) {
+        shares.iter_mut().max()
+    } else {
+        shares.iter_mut().min_by_key(|share| share.entries.0[0])
+    }
 }
 
 /// How many bytes the bin has to give back on a disk.

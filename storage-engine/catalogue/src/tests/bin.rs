@@ -160,6 +160,23 @@ fn places_come_from_the_tenant_that_holds_most() {
 }
 
 #[test]
+fn a_new_deletion_outlasts_older_jobs_that_each_have_a_namespace() {
+    let jobs: Vec<String> = (0..VOLUMES_MAX).map(|job| format!("job{job}")).collect();
+    let tenants: Vec<&str> = jobs.iter().map(String::as_str).chain(["shop"; 2]).collect();
+    let catalogue: Catalogue = bin_of_tenants(&tenants);
+    assert_eq!(
+        Expiry::default().due(&catalogue, 0, Duration::ZERO),
+        catalogue.bin()[..2]
+    );
+    let purged: Vec<_> = evict(
+        &catalogue,
+        catalogue.bin().into_iter().map(|entry| (entry, 1)),
+        u64::MAX,
+    );
+    assert_eq!(purged[VOLUMES_MAX - 16], catalogue.bin()[VOLUMES_MAX]);
+}
+
+#[test]
 fn a_kept_snapshot_goes_with_its_last_holder() {
     const ROUND: &str = "copy-1-1-0123456789abcdef";
     for is_worker_first in [true, false] {
