@@ -69,6 +69,10 @@ spec:
                   format: date-time
                   nullable: true
                   type: string
+                volumeMode:
+                  description: That PVC's volume mode.
+                  nullable: true
+                  type: string
               required:
                 - damaged
                 - handle

@@ -77,7 +77,7 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 volumeMode:
-                  description: "If the source PVC of a backup is gone: the volume mode that it had. The default is Filesystem."
+                  description: The volume mode that the source PVC had, if that is gone and its Backup does not say. The default is Filesystem. No volume is created with another mode than its backup's.
                   maxLength: 32
                   nullable: true
                   type: string

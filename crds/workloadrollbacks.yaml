@@ -103,6 +103,10 @@ spec:
                       - type
                     type: object
                   type: array
+                leftStopped:
+                  description: Why the workload was left at zero replicas.
+                  nullable: true
+                  type: string
                 plan:
                   description: What changes.
                   nullable: true
@@ -120,6 +124,10 @@ spec:
                       items:
                         type: string
                       type: array
+                    isMidRollout:
+                      default: false
+                      description: Some pods ran an earlier revision, so a failure leaves the workload at zero replicas.
+                      type: boolean
                     replicas:
                       description: What the workload is scaled up to.
                       minimum: 0.0

@@ -44,6 +44,12 @@ pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelec
     Ok(found)
 }
 
+/// Whether a PVC that this pod owns is its generic ephemeral volume, which Kubernetes names `POD-VOLUME`. A pod also comes to own the
+/// PVCs that its StatefulSet deletes on a scale-down, and those hold a database.
+pub(crate) fn is_ephemeral_of(claim: &str, pod: &str) -> bool {
+    claim.strip_prefix(pod).is_some_and(|rest| rest.starts_with('-'))
+}
+
 /// Creates an object, unless one has its name.
 pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api: &Api<K>, object: Value) -> Result<()> {
     match api

@@ -36,11 +36,14 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
-/// Whether a pod names a PVC.
+/// Whether a pod names a PVC, or has it as a generic ephemeral volume.
 pub(crate) fn uses(pod: &Value, claim: &str) -> bool {
     items(&pod["spec"]["volumes"])
         .iter()
-        .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+        .any(|volume| match volume["ephemeral"].is_object() {
+            true => claim == format!("{}-{}", name(pod), text(&volume["name"])),
+            false => volume["persistentVolumeClaim"]["claimName"] == claim,
+        })
 }
 
 pub(crate) fn has_ended(pod: &Value) -> bool {

@@ -45,7 +45,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
     let spec: Value = json!({"from": from, "replace": args.replace, "dryRun": args.dry_run, "confirmed": args.yes});
     let is_same = |other: &Value| {
         !args.dry_run
-            && ["claimNamespace", "claims", "volumes"]
+            && (other["replace"] == true, other["from"]["adopt"] == true) == (args.replace, args.adopt)
+            && ["claimNamespace", "claims", "volumes", "before"]
                 .iter()
                 .all(|field| other["from"][field] == from[field])
     };

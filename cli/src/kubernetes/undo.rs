@@ -56,7 +56,9 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndoArgs) -> Result<(), CliError> 
         }
         request.confirm()?;
     }
-    request.complete().inspect_err(|_| {
+    let completed: Result<(), CliError> = request.complete();
+    warn(&json!(Vec::from_iter(request.object["status"]["leftStopped"].as_str())));
+    completed.inspect_err(|_| {
         if request.object["status"]["progress"]["phase"] == "Failed" {
             remark("No volume is left reverted.");
         }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use cairn_api::claims::SAME_VOLUME_MODE;
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
+use cairn_backup::claims::SAME_VOLUME_MODE;
 use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Manifest, claims};
 use tonic::{Code, Status};

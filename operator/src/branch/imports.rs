@@ -1,7 +1,8 @@
 //! The temporary VolumeSnapshots through which the ordinary provisioner creates a branch's volumes.
 
 use anyhow::Result;
-use cairn_api::claims::{BRANCH_PREFIX, SAME_VOLUME_MODE};
+use cairn_api::claims::BRANCH_PREFIX;
+use cairn_backup::claims::SAME_VOLUME_MODE;
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Client, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};

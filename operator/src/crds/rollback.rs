@@ -75,6 +75,9 @@ pub(crate) struct WorkloadRollbackStatus {
     /// The revisions whose data is known, the newest first.
     #[serde(default)]
     pub(crate) revisions: Vec<RevisionChoice>,
+    /// Why the workload was left at zero replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) left_stopped: Option<String>,
     /// What changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) plan: Option<RollbackPlan>,
@@ -110,6 +113,9 @@ pub(crate) struct RollbackPlan {
     pub(crate) images_after: Vec<String>,
     /// What the workload is scaled up to.
     pub(crate) replicas: u32,
+    /// Some pods ran an earlier revision, so a failure leaves the workload at zero replicas.
+    #[serde(default)]
+    pub(crate) is_mid_rollout: bool,
     /// Each PVC.
     pub(crate) reverts: Vec<ClaimRevert>,
     /// The snapshot of each PVC's content before the rollback. It is deleted after seven days, or with this object.

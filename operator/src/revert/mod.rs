@@ -19,11 +19,12 @@ use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::Action;
 
-use self::several::{FAILED, REVERTED, REVERTING};
 use crate::conditions::{Finding, State, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
+use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
 use crate::undo::request::{self, RESTORED};
+use crate::undo::reverts;
 use crate::{decoding, engines, health, pods};
 
 const MANAGER: &str = "cairn-operator-revert";
@@ -34,20 +35,12 @@ pub(crate) async fn run(context: Arc<Context>) {
     decoding::control(context.watching.clone(), context, reconcile).await;
 }
 
-fn has_reason(object: &VolumeRevert, reasons: &[&str]) -> bool {
-    object
-        .status
-        .iter()
-        .flat_map(|status| &status.conditions)
-        .any(|own| reasons.contains(&own.reason.as_str()))
-}
-
 fn waiting(why: String) -> Finding {
     Finding::new("Ready", State::Underway, "Waiting", why)
 }
 
 async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
-    if !cached.spec.other_claims.is_empty() || cached.spec.keep_days.is_some() {
+    if has_phases(&cached) {
         return request::reconcile(cached, context).await;
     }
     let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
@@ -88,6 +81,8 @@ async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRever
         }
     }
     check_current(object)?;
+    // It would begin as soon as the reservation ends, and leave one of that request's PVCs at another time than the rest.
+    reverts::require_unreserved(&reverts::read(&engines, &volume).await?, &object.spec.claim, "")?;
     if status.snapshot.is_empty() {
         let plan: RevertPlan = choose(context, &engines, object, &volume).await?;
         (status.plan, status.volume, status.snapshot) = (describe(&plan), volume, plan.to);

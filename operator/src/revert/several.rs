@@ -10,12 +10,9 @@ use super::target;
 use crate::context::Error;
 use crate::crds::{Phase, Progress, VolumeRevert, VolumeRevertStatus};
 use crate::objects::{Objects, name, uses};
+use crate::undo::pending::{FAILED, REVERTED, REVERTING};
 use crate::undo::request::{Pass, Request, Step, misplaced};
 use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
-
-pub(super) const REVERTING: &str = "Reverting";
-pub(super) const REVERTED: &str = "Reverted";
-pub(super) const FAILED: &str = "RevertFailed";
 
 impl Request for VolumeRevert {
     type Status = VolumeRevertStatus;
@@ -73,7 +70,7 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
         members.push(Member::find(pass, claim, "", &to).await?);
     }
     let group: Group<'_> = Group { pass, members };
-    status.reverts = group.plan().await?;
+    status.reverts = group.plan(false).await?;
     group.keep(object.spec.keep_days.unwrap_or(KEEP_DAYS)).await?;
     Ok(Step::Next(Phase::Planned))
 }

@@ -10,7 +10,7 @@ use cairn_client::Failure;
 use kube::ResourceExt;
 
 use super::request::all;
-use super::reverts::{delete_snapshots, has_snapshot, record, snapshot_names};
+use super::reverts::{end_record, has_snapshot, snapshot_names};
 use crate::context::{Context, Error};
 use crate::crds::{VolumeRevert, WorkloadRollback};
 use crate::engines;
@@ -87,17 +87,7 @@ async fn look(context: &Context) -> Result<(), Error> {
             let Some(names) = due(own, requests.contains(&own.uid), cairn_backup::now_unix_s()) else {
                 continue;
             };
-            tracing::info!(volume = volume.name, own.request, snapshots = ?names, "ending the record of a revert");
-            let ended: RevertRecord = RevertRecord {
-                uid: own.uid.clone(),
-                ..RevertRecord::default()
-            };
-            result = result.and(
-                match delete_snapshots(&report.engines(context), &volume.name, names).await {
-                    Ok(()) => record(&report.engines(context), &volume.name, ended).await,
-                    failed => failed,
-                },
-            );
+            result = result.and(end_record(&report.engines(context), &volume.name, own, names).await);
         }
     }
     Ok(result?)

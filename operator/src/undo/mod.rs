@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`request`] | takes a request through its phases |
 //! | [`reverts`] | reverts all of some volumes, or none |
+//! | [`pending`] | tells whether a `VolumeRevert` has yet to act |
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
 //! | [`expiry`] | deletes the snapshots that reverts leave |
@@ -13,6 +14,7 @@
 mod crash;
 mod expiry;
 mod loan;
+pub(crate) mod pending;
 pub(crate) mod request;
 pub(crate) mod reverts;
 mod rollback;

@@ -8,15 +8,17 @@ use cairn_api::control::{
     ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Volume,
 };
 use cairn_api::history::{REVERT_HOLDER, UNDO_PREFIX};
+use cairn_api::reason::Reason;
 use cairn_backup::{now_unix_s, time_text};
 use cairn_client::{Engines, Failure, Kind, revert};
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use kube::Client;
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt as _};
 
 use super::request::{Pass, refusal};
 use crate::context::Error;
-use crate::crds::ClaimRevert;
-use crate::{binding, compat};
+use crate::crds::{ClaimRevert, VolumeRevert};
+use crate::{binding, compat, decoding};
 
 /// How long a revert's snapshots stay by default.
 pub(crate) const KEEP_DAYS: u16 = 7;
@@ -47,8 +49,25 @@ pub(crate) async fn volume_of(client: &Client, namespace: &str, claim: &str, rec
 }
 
 pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> {
-    let (engines, request): (Engines, GetVolumeRequest) =
-        (pass.engines().await?, GetVolumeRequest { name: name.to_owned() });
+    read(&pass.engines().await?, name).await
+}
+
+/// Refuses a volume that another request than the one with this uid has reserved.
+pub(crate) fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Result<(), Error> {
+    volume
+        .reservation()
+        .filter(|own| own.uid != uid)
+        .map_or(Ok(()), |other| {
+            Err(refusal(
+                Kind::Conflict,
+                format!("PVC {claim} is being reverted for {}", other.request),
+                "",
+            ))
+        })
+}
+
+pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failure> {
+    let request: GetVolumeRequest = GetVolumeRequest { name: name.to_owned() };
     let found = engines.call("cannot read a volume", async move |client| {
         client.get_volume(request.clone()).await
     });
@@ -79,7 +98,7 @@ pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) ->
         .map(drop)
 }
 
-pub(super) async fn record(engines: &Engines, volume: &str, record: RevertRecord) -> Result<(), Failure> {
+async fn record(engines: &Engines, volume: &str, record: RevertRecord) -> Result<(), Failure> {
     protect(
         engines,
         ProtectVolumeRequest {
@@ -91,7 +110,23 @@ pub(super) async fn record(engines: &Engines, volume: &str, record: RevertRecord
     .await
 }
 
-pub(super) async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -> Result<(), Failure> {
+/// Deletes these snapshots, and then the record that names them.
+pub(super) async fn end_record(
+    engines: &Engines,
+    volume: &str,
+    own: &RevertRecord,
+    snapshots: Vec<String>,
+) -> Result<(), Failure> {
+    tracing::info!(volume, own.request, ?snapshots, "ending the record of a revert");
+    delete_snapshots(engines, volume, snapshots).await?;
+    let ended: RevertRecord = RevertRecord {
+        uid: own.uid.clone(),
+        ..RevertRecord::default()
+    };
+    record(&engines.renewed(), volume, ended).await
+}
+
+async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -> Result<(), Failure> {
     for name in names {
         let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
             volume: volume.to_owned(),
@@ -110,6 +145,11 @@ pub(super) async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec
         }
     }
     Ok(())
+}
+
+/// Whether a request has kept a recovery point, and has not reverted the volume to it.
+fn has_kept_point(record: &RevertRecord) -> bool {
+    record.stage() == RevertStage::Prepared && !record.kept.is_empty()
 }
 
 /// A PVC, its volume, and the snapshot or time that it goes back to.
@@ -235,15 +275,33 @@ impl<'a> Group<'a> {
         Ok(Self { pass, members })
     }
 
+    /// A revert that waits for the pods to stop would strike just after this one, and perhaps only some of its PVCs.
+    async fn require_no_rival(&self) -> Result<(), Error> {
+        let api: Api<VolumeRevert> = Api::namespaced(self.pass.client.clone(), &self.pass.namespace);
+        for other in decoding::list(&api, &ListParams::default()).await? {
+            let is_pending = |member: &&Member| super::pending::is_pending(&other, &member.claim);
+            if other.uid().as_ref() != Some(&self.pass.uid)
+                && let Some(member) = self.members.iter().find(is_pending)
+            {
+                let what: String = format!(
+                    "VolumeRevert {} is about to revert PVC {}",
+                    other.name_any(),
+                    member.claim
+                );
+                return Err(refusal(Kind::Conflict, what, "delete it, or let it end first"));
+            }
+        }
+        Ok(())
+    }
+
     async fn admit(&self) -> Result<Vec<RevertPlan>, Error> {
+        self.require_no_rival().await?;
         let mut plans: Vec<RevertPlan> = Vec::new();
         for member in &self.members {
-            let obstacle: Option<String> = match member.volume.reservation().filter(|own| own.uid != self.pass.uid) {
-                Some(other) => Some(format!("being reverted for {}", other.request)),
-                None => (!member.volume.iscsi_target.is_empty()).then(|| "exported over iSCSI".to_owned()),
-            };
-            if let Some(what) = obstacle {
-                return Err(refusal(Kind::Conflict, format!("PVC {} is {what}", member.claim), ""));
+            require_unreserved(&member.volume, &member.claim, &self.pass.uid)?;
+            if !member.volume.iscsi_target.is_empty() {
+                let what: String = format!("PVC {} is exported over iSCSI", member.claim);
+                return Err(refusal(Kind::Conflict, what, ""));
             }
             plans.push(member.plan(self.pass).await?);
         }
@@ -266,9 +324,38 @@ impl<'a> Group<'a> {
         Ok(plans)
     }
 
-    /// What would change, if the engines admit all of it.
-    pub(crate) async fn plan(&self) -> Result<Vec<ClaimRevert>, Error> {
-        let plans: Vec<RevertPlan> = self.admit().await?;
+    /// Deletes the points that abandoned requests have kept, which count against the quota and which no tenant can delete otherwise.
+    async fn drop_abandoned(&self) -> Result<(), Error> {
+        for member in &self.members {
+            let (name, target): (&str, String) = (&member.volume.name, member.plan(self.pass).await?.to);
+            for own in &member.volume.reverts {
+                let is_spare: bool = has_kept_point(own) && own.kept != target;
+                // With an undo snapshot, it was aborted too late to be taken back.
+                if is_spare && !has_snapshot(&self.pass.engines().await?, name, &snapshot_names(&own.uid)[0]).await? {
+                    end_record(&self.pass.engines().await?, name, own, vec![own.kept.clone()]).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What would change, if the engines admit all of it. Unless it is a dry run, abandoned requests make space in the quota.
+    pub(crate) async fn plan(&self, is_dry_run: bool) -> Result<Vec<ClaimRevert>, Error> {
+        let has_kept = |member: &Member| member.volume.reverts.iter().any(has_kept_point);
+        let plans: Vec<RevertPlan> = match self.admit().await {
+            Err(Error::Engine(failure)) if failure.reason == Some(Reason::QuotaExceeded) && !is_dry_run => {
+                self.drop_abandoned().await?;
+                self.admit().await?
+            }
+            Err(Error::Engine(mut failure))
+                if failure.reason == Some(Reason::QuotaExceeded) && self.members.iter().any(has_kept) =>
+            {
+                failure.remedy =
+                    "with --yes, the snapshots that aborted requests have left are deleted first".to_owned();
+                return Err(failure.into());
+            }
+            admitted => admitted?,
+        };
         let describe = |(member, plan): (&Member, RevertPlan)| ClaimRevert {
             claim: member.claim.clone(),
             volume: member.volume.name.clone(),

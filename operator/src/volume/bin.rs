@@ -15,17 +15,25 @@ use kube::ResourceExt;
 use serde_json::{Map, Value, json};
 
 use super::claims::Claims;
+use crate::claims::is_ephemeral_of;
 use crate::context::Context;
 use crate::health::HealthReport;
 use crate::pool::bytes;
 
 fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
-    claim.name_any().starts_with(MIGRATION_PREFIX) || claim.owner_references().iter().any(|owner| owner.kind == "Pod")
+    let (name, mut owners) = (claim.name_any(), claim.owner_references().iter());
+    name.starts_with(MIGRATION_PREFIX) || owners.any(|owner| owner.kind == "Pod" && is_ephemeral_of(&name, &owner.name))
 }
 
 /// A note as text. What does not fit is left out: annotations before labels, and the longest first.
 pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
-    for part in ["annotations", "labels", "namespaceLabels"] {
+    for part in [
+        "annotations",
+        "labels",
+        "namespaceLabels",
+        "namespaceAnnotations",
+        "immutable",
+    ] {
         let mut excess: usize = json!(note).to_string().len().saturating_sub(CLAIM_BYTES_MAX);
         let Some(Value::Object(entries)) = note.get_mut(part) else {
             continue;
@@ -76,11 +84,18 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
         .as_ref()?
         .get("storage")
         .and_then(bytes_of);
+    // A manifest that has one of these cannot be applied to a PVC without it.
+    let mut immutable: Map<String, Value> = serde_json::from_value(json!(claim.spec)).ok()?;
+    immutable.retain(|key, _| ["dataSource", "dataSourceRef", "selector"].contains(&key.as_str()));
+    // On OpenShift they hold the user ids and the SELinux level that the volume's files have.
+    let mut identity: BTreeMap<String, String> = namespace.annotations().clone();
+    identity.retain(|key, _| key.starts_with("openshift.io/sa.scc."));
     let mut note: Map<String, Value> = serde_json::from_value(json!({
         "spec": spec, "fsType": source.fs_type, "attributes": source.volume_attributes.as_ref().map(own),
         "request": requested.filter(|size| bytes_of(size) <= capacity), "temporary": is_temporary(claim).then_some(true),
         "labels": claim.labels(), "annotations": annotations, "created": claim.creation_timestamp(),
-        "namespaceUid": namespace.uid(), "namespaceLabels": namespace.labels(),
+        "namespaceUid": namespace.uid(), "namespaceLabels": namespace.labels(), "namespaceAnnotations": identity,
+        "readOnly": source.read_only.filter(|is_so| *is_so), "immutable": immutable,
     }))
     .ok()?;
     note.retain(|_, value| !value.is_null() && *value != json!({}));
@@ -178,5 +193,35 @@ mod tests {
             assert_eq!(note["namespaceUid"], "shop");
             assert_eq!(note["namespaceLabels"]["team"].is_string(), is_kept);
         }
+    }
+
+    #[test]
+    fn a_pvc_comes_back_with_its_source_and_stays_read_only() {
+        let [mut claim, mut volume]: [Value; 2] = fakes::bound_claim("shop", "data", "orders");
+        let source: Value = json!({"kind": "PersistentVolumeClaim", "name": "template"});
+        claim["spec"] = json!({"dataSource": source, "resources": {"requests": {"storage": "1Gi"}}});
+        (volume["spec"]["capacity"], volume["spec"]["csi"]["readOnly"]) = (json!({"storage": "1Gi"}), json!(true));
+        let namespace: Namespace = from_value(fakes::namespace("shop", "2026-01-01T00:00:00Z")).unwrap();
+        let note: String = manifest(&from_value(volume).unwrap(), &from_value(claim).unwrap(), &namespace).unwrap();
+        let [volume, claim]: [Value; 2] = cairn_backup::claims::objects(
+            &serde_json::from_str(&note).unwrap(),
+            ("shop", "data"),
+            "orders",
+            1 << 30,
+        );
+        assert_eq!(
+            (&claim["spec"]["dataSource"], &volume["spec"]["csi"]["readOnly"]),
+            (&source, &json!(true))
+        );
+    }
+
+    #[test]
+    fn a_statefulsets_pvc_is_not_temporary_when_its_pod_owns_it() {
+        let owner: Value = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": ""});
+        let claim = |name: &str| from_value(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).unwrap();
+        assert_eq!(
+            ["db-0-scratch", "data-db-0"].map(|name| is_temporary(&claim(name))),
+            [true, false]
+        );
     }
 }

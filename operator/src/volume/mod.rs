@@ -6,7 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`claims`] | finds a volume's PVC, and marks orphans |
-//! | [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
+//! | [`notes`], [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
 //! | [`tenancy`] | gives a volume its PVC's namespace, class and labels, and marks the PVC while it sleeps |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
 //! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
@@ -16,6 +16,7 @@ pub(crate) mod bin;
 mod claims;
 mod growth;
 mod iscsi;
+mod notes;
 pub(crate) mod rollout;
 mod spec;
 mod status;
@@ -67,16 +68,24 @@ pub(crate) async fn run(context: Arc<Context>) {
         if listed.is_err() {
             return;
         }
-        loop {
-            if let Err(error) = look(&context, &mirrors, || {
-                Claims::new(volumes.state(), claims.state(), namespaces.state())
-            })
-            .await
-            {
-                tracing::warn!(%error, "cannot reconcile volumes; retrying");
+        let current = || Claims::new(volumes.state(), claims.state(), namespaces.state());
+        let mirror = async {
+            loop {
+                if let Err(error) = look(&context, &mirrors, current).await {
+                    tracing::warn!(%error, "cannot reconcile volumes; retrying");
+                }
+                tokio::time::sleep(PAUSE).await;
             }
-            tokio::time::sleep(PAUSE).await;
-        }
+        };
+        let note = async {
+            loop {
+                if let Err(error) = notes::look(&context, current).await {
+                    tracing::warn!(%error, "cannot note the volumes' PVCs; retrying");
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::join!(mirror, note);
     };
     tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims, keep_namespaces);
 }
@@ -175,12 +184,8 @@ async fn look_at(
         Some((_, claim)) => context.tell(claim, &news).await,
         None => context.tell(&*mirror, &news).await,
     }
-    bin::look(context, health_report, claims, volume).await;
-    claims.mark(context, health_report, volume).await?;
     match claims.bound(volume) {
-        Some((_, claim)) => rollout::note(context, health_report, volume, claim)
-            .await
-            .and(tenancy::note(context, health_report, volume, claim).await),
+        Some((_, claim)) => tenancy::note(context, health_report, volume, claim).await,
         None => Ok(()),
     }
 }

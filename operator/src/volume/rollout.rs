@@ -68,7 +68,8 @@ fn advance(mut rollout: Rollout, point: Point, pods: &[Pod], changes: &mut Vec<R
         .find(|pod| pod.uid().is_some_and(|uid| Point::tag_of(&uid) == point.tag));
     match pod.map_or_else(|| Some(String::new()), revision_of) {
         None => rollout.job_unix_s = point.unix_s,
-        Some(revision) if revision == rollout.revision => {}
+        // An unknown first pod is a change, too. Otherwise the next pod would pass for the volume's first.
+        Some(revision) if revision == rollout.revision && (pod.is_some() || rollout.point.get() > 0) => {}
         Some(revision) => {
             (rollout.point, rollout.previous) = (point.id(), std::mem::replace(&mut rollout.revision, revision));
             let after_job: bool = std::mem::take(&mut rollout.job_unix_s) + HOOK_S > point.unix_s;
@@ -188,6 +189,7 @@ mod tests {
         };
         assert_eq!(after(&["a", "b", "job", "c"]), ("1".to_owned(), 9001));
         assert_eq!(after(&["a", "job", "c"]), (String::new(), 9002));
+        assert_eq!(after(&["gone", "lost"]), (String::new(), 9000));
         assert_eq!(after(&["a", "gone", "c"]), (String::new(), 9002));
     }
 }

@@ -8,10 +8,6 @@ pub const MIGRATION_PREFIX: &str = "cairn-migrate-";
 /// The start of the name of the snapshots that a `VolumeBranch` takes. Its uid follows.
 pub const BRANCH_PREFIX: &str = "cairn-branch-";
 
-/// After a backup's handle: the CSI driver restores it only with the volume mode that it had. Kubernetes checks that against a
-/// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
-pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
-
 /// Labels and annotations that deployment tools leave on what they apply. Flux also leaves Helm's, so it comes first.
 const MARKS: [(&str, &str); 5] = [
     ("kustomize.toolkit.fluxcd.io/name", "Flux"),

@@ -2,7 +2,7 @@
 //!
 //! What is purged early is temporary, or else comes from the tenant that holds most. So one tenant's deletions do not end the retention
 //! of all others. Jobs that each have a namespace are many small tenants, though, among which any new deletion would hold most. So a
-//! tenant is spared while older entries far outweigh its own.
+//! tenant is spared while older entries outweigh its own.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_api::ids::GroupId;
 use cairn_core::SNAPSHOTS_MAX;
 
+use crate::VolumeKey;
 use crate::catalogue::Catalogue;
 use crate::undo::{Binned, Item};
 
@@ -20,8 +21,11 @@ pub const VOLUMES_MAX: usize = 2000;
 pub const SNAPSHOTS_EACH_MAX: usize = 100;
 /// An entry must also have looked expired for this part of its time, on a monotonic clock.
 const GRACE_PART: u64 = 24;
-/// A tenant is spared while older entries hold more than so many times as much. So none takes more than a ninth of the bin from others.
-const SPARED_RATIO: u64 = 8;
+/// A tenant that goes on creating or deleting volumes is spared only while older entries hold so many times as much as its own. So it
+/// takes at most a ninth of the bin from others.
+const BUSY_RATIO: u64 = 8;
+/// Deletions within this time are one accident, such as that of a namespace.
+const ACCIDENT_S: u64 = 600;
 /// A disk keeps this part of its capacity free of the bin, up to so many bytes.
 const HEADROOM_PART: u64 = 8;
 const HEADROOM_BYTES_MAX: u64 = 64 << 30;
@@ -87,6 +91,7 @@ struct Share {
     held: u64,
     /// The positions of its entries, the oldest first. Of two shares that hold the same, the one with the older entry is the greater.
     entries: Reverse<VecDeque<usize>>,
+    is_busy: bool,
 }
 
 /// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most, or if that is spared, of all.
@@ -97,6 +102,9 @@ pub fn evict(
     mut wanted: u64,
 ) -> Vec<(Binned, Item)> {
     let (entries, mut amounts): (Vec<(Binned, Item)>, Vec<u64>) = entries.into_iter().unzip();
+    if wanted == 0 {
+        return Vec::new();
+    }
     let mut tenants: BTreeMap<(bool, Option<&str>), Share> = BTreeMap::new();
     for (position, (_, item)) in entries.iter().enumerate() {
         let volume = catalogue.volumes.get(&item.group);
@@ -107,6 +115,10 @@ pub fn evict(
         share.is_temporary = is_temporary;
         share.held += amounts[position];
         share.entries.0.push_back(position);
+    }
+    for ((_, tenant), share) in &mut tenants {
+        let own: Vec<(Binned, Item)> = share.entries.0.iter().map(|position| entries[*position]).collect();
+        share.is_busy = is_busy(catalogue, tenant.unwrap_or_default(), &own);
     }
     let mut shares: Vec<Share> = tenants.into_values().collect();
     let mut chosen: Vec<(Binned, Item)> = Vec::new();
@@ -122,12 +134,22 @@ pub fn evict(
     chosen
 }
 
+/// Whether a tenant's entries are of several occasions, or it has created a volume after all of them.
+fn is_busy(catalogue: &Catalogue, tenant: &str, entries: &[(Binned, Item)]) -> bool {
+    let times = || entries.iter().map(|(binned, _)| binned.deleted_unix_s);
+    let newest: Option<GroupId> = entries.iter().map(|(_, item)| item.group).max();
+    let mut volumes = catalogue.volumes.with(VolumeKey::OfTenant(tenant.into()));
+    times().max() > times().min().map(|first| first.saturating_add(ACCIDENT_S))
+        || volumes.any(|volume| Some(volume.group) > newest)
+}
+
 /// `amounts` has 0 for the entries that are chosen already.
 fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a mut Share> {
     shares.retain(|share| !share.entries.0.is_empty());
     let largest: &Share = shares.iter().max()?;
     let older: u64 = amounts[..largest.entries.0[0]].iter().sum();
-    if largest.is_temporary || older <= largest.held.saturating_mul(SPARED_RATIO) {
+    let ratio: u64 = if largest.is_busy { BUSY_RATIO } else { 1 };
+    if largest.is_temporary || older <= largest.held.saturating_mul(ratio) {
         shares.iter_mut().max()
     } else {
         shares.iter_mut().min_by_key(|share| share.entries.0[0])

@@ -42,6 +42,15 @@ spec:
                   maxItems: 1000
                   minItems: 1
                   type: array
+                uids:
+                  description: Only those of them that have one of these UIDs, so that a namespace which is created again has no access. Any UID, unless set.
+                  items:
+                    maxLength: 63
+                    type: string
+                  maxItems: 1000
+                  minItems: 1
+                  nullable: true
+                  type: array
               required:
                 - to
               type: object

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
-use cairn_api::claims::SAME_VOLUME_MODE;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
+use cairn_backup::claims::SAME_VOLUME_MODE;
 use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Manifest, Pin, Repository, Targets, restore};
 use tokio::runtime::Handle;

@@ -49,17 +49,35 @@ impl Trail {
             .any(|own| own.point >= since && revisions.contains(&own.to.as_str()))
     }
 
+    /// For a volume that is on the revisions `target`, and is not known to have left them: whether it may have come back to them. Its
+    /// departure is then missing, because a pod was gone before it was noted, or because the list has dropped it.
+    fn may_have_returned(&self, target: &[&str], current: &str, latest: u64) -> bool {
+        let Some(arrival) = self
+            .changes
+            .iter()
+            .rposition(|own| !target.contains(&own.from.as_str()))
+        else {
+            return false;
+        };
+        let is_first_pod: bool = arrival == 0 && self.changes[0].from.is_empty();
+        // A template that is back on the revision, with no departure of any PVC, leaves open when the undone rollout was.
+        let is_earlier: bool =
+            self.changes[arrival].point < latest && (latest < u64::MAX || !target.contains(&current));
+        !is_first_pod && !is_earlier
+    }
+
     fn point(&self, target: &[&str], current: &str, latest: u64) -> Result<Option<u64>, Doubt> {
         let tail: &[RevisionChange] = self.since_leaving(target);
         let is_there: bool = target.contains(&self.revision.as_str());
         let Some(departure) = tail.first() else {
             let is_idle: bool =
                 !["", current].contains(&self.revision.as_str()) && self.changes.iter().all(|own| own.point < latest);
-            return if is_there || is_idle {
-                Ok(None)
+            let stays: bool = if is_there {
+                !self.may_have_returned(target, current, latest)
             } else {
-                Err(Doubt::NeverLeft)
+                is_idle
             };
+            return if stays { Ok(None) } else { Err(Doubt::NeverLeft) };
         };
         if is_there
             && tail
@@ -123,6 +141,11 @@ mod tests {
             (["xab", "x"], "b", [Ok(Some(2)), Ok(None)]),
             (["abc", "..b"], "c", [Ok(Some(1)), Err(Doubt::NeverLeft)]),
             (["axaB", "ax?b"], "b", [Err(Doubt::Job(3)), Err(Doubt::Gap(1))]),
+            (["aba", "?ba"], "a", [Ok(Some(1)), Err(Doubt::NeverLeft)]),
+            (["aba", "??a"], "a", [Ok(Some(1)), Err(Doubt::NeverLeft)]),
+            (["?ba", "..a"], "a", [Err(Doubt::NeverLeft), Ok(None)]),
+            (["?a.b", "?a"], "b", [Ok(Some(3)), Ok(None)]),
+            (["xa", "xa"], "b", [Ok(None), Ok(None)]),
             (["a?b", ""], "b", [Err(Doubt::Gap(1)), Err(Doubt::NeverLeft)]),
         ] {
             assert_eq!(points(&letters.map(trail), &["a"], current), expected, "{letters:?}");

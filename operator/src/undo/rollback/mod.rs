@@ -18,7 +18,7 @@ use super::reverts::{Group, KEEP_DAYS};
 use crate::context::Error;
 use crate::crds::{Phase, Progress, RollbackPlan, WorkloadRollback, WorkloadRollbackStatus};
 use crate::decoding;
-use crate::objects::name;
+use crate::objects::{Objects, is_terminating};
 
 impl Request for WorkloadRollback {
     type Status = WorkloadRollbackStatus;
@@ -54,18 +54,16 @@ impl Request for WorkloadRollback {
             ),
             Phase::RestoringTemplate => (restore(self, pass, &plan).await?, Phase::Starting),
             Phase::Starting => {
-                return start(self, pass, &plan, RevertStage::Reverted)
-                    .await
-                    .map(|()| Step::Next(Phase::Succeeded));
+                status.left_stopped = start(self, pass, &plan, RevertStage::Reverted).await?;
+                (None, Phase::Succeeded)
             }
             Phase::TakingBack => (
                 Group::of(pass, &plan.reverts, false).await?.take_back().await,
                 Phase::Restarting,
             ),
             Phase::Restarting => {
-                return start(self, pass, &plan, RevertStage::Prepared)
-                    .await
-                    .map(|()| Step::Next(Phase::Failed));
+                status.left_stopped = start(self, pass, &plan, RevertStage::Prepared).await?;
+                (None, Phase::Failed)
             }
             other => return Err(misplaced(other)),
         };
@@ -157,6 +155,11 @@ async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan
             Err(_) if *template == workload.object["spec"]["template"] => {}
             _ if is_aborted => return Err(refusal(Kind::Conflict, "the request was deleted", "")),
             Err(error) => return Err(error),
+            Ok(true) if workload.unobserved().is_some() => return Ok(workload.unobserved()),
+            // Somebody has deployed a fix meanwhile.
+            Ok(true) if workload.revisions.last().is_none_or(|own| own.name != plan.current) => {
+                return Err(changed(&workload));
+            }
             Ok(true) => {
                 workload.set_template(template, false).await?;
                 pass.changed("restored", "the template");
@@ -167,30 +170,50 @@ async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan
     Ok(workload.stop(pass).await?.filter(|_| !is_aborted))
 }
 
+/// Why the workload must not be scaled up.
+fn obstacle(workload: &Workload, plan: &RollbackPlan, stage: RevertStage) -> Option<String> {
+    let is_unchanged: bool = workload.revisions.last().is_some_and(|own| own.name == plan.current);
+    let why: String = match workload.missing(plan.reverts.iter().map(|own| own.claim.as_str())) {
+        Some(claim) => format!("PVC {claim} is gone, and a pod would get an empty one beside its others"),
+        None if stage == RevertStage::Prepared && plan.is_mid_rollout && is_unchanged => {
+            "all its pods would start with the new revision".to_owned()
+        }
+        None => return None,
+    };
+    (workload.object["spec"]["replicas"] == 0 && plan.replicas > 0).then(|| {
+        format!(
+            "{} stays at zero replicas instead of {}, because {why}",
+            workload.title, plan.replicas
+        )
+    })
+}
+
+/// Returns why the workload stays at zero replicas.
 async fn start(
     object: &WorkloadRollback,
     pass: &Pass<'_>,
     plan: &RollbackPlan,
     stage: RevertStage,
-) -> Result<(), Error> {
+) -> Result<Option<String>, Error> {
     Group::of(pass, &plan.reverts, false).await?.release(stage).await?;
+    // The request's finalizer must not keep the namespace, even if the permissions to edit workloads have ended.
+    if is_terminating(
+        &Objects::new(pass.client, "", "Namespace", None)
+            .get(&pass.namespace)
+            .await?,
+    ) {
+        return Ok(None);
+    }
     let annotations: Value = if stage == RevertStage::Reverted {
         plan::annotations(plan)
     } else {
         json!({})
     };
-    match Workload::find(pass, &object.spec).await {
-        Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => Ok(()),
-        found => {
-            let workload: Workload = found?;
-            // It would get an empty PVC beside its others.
-            let is_whole: bool = plan
-                .reverts
-                .iter()
-                .all(|own| workload.claims.iter().any(|claim| name(claim) == own.claim));
-            workload
-                .start(pass, if is_whole { plan.replicas } else { 0 }, &annotations)
-                .await
-        }
-    }
+    let workload: Workload = match Workload::find(pass, &object.spec).await {
+        Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => return Ok(None),
+        found => found?,
+    };
+    let why: Option<String> = obstacle(&workload, plan, stage);
+    let replicas: u32 = if why.is_none() { plan.replicas } else { 0 };
+    workload.start(pass, replicas, &annotations).await.map(|()| why)
 }

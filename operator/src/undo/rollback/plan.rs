@@ -12,7 +12,7 @@ use super::revisions::{self, Revision, images};
 use super::workload::Workload;
 use crate::context::Error;
 use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
-use crate::objects::name;
+use crate::objects::{items, name};
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts::{Group, Member, snapshot_names};
 use crate::volume::rollout;
@@ -94,7 +94,10 @@ impl<'a> Past<'a> {
                 Err(Doubt::Job(point)) => format!("a Job used it in the hour before the rollout of {}", time_of(point)),
                 Err(Doubt::Gap(point)) => format!("a pod of an unknown revision has used it since {}", time_of(point)),
             };
-            let remedy: String = format!("choose the data's time: --to-revision {} --to TIME", revision.number);
+            let remedy: String = format!(
+                "choose the data's time: --to-revision {} --to TIME. If the PVC is of a pod that was added since, scale down and delete it",
+                revision.number
+            );
             Err(refusal(
                 Kind::Precondition,
                 format!("PVC {} cannot be rolled back: {why}", member.claim),
@@ -140,7 +143,7 @@ impl<'a> Past<'a> {
         } = self.workload;
         let (previous, returned): (Option<&Revision>, Option<&Revision>) =
             (revisions::previous(all), revisions::returned_to(all));
-        let target: &Revision = match (spec.revision.as_str(), previous, returned) {
+        let target: &Revision = match (spec.revision.as_str(), revisions::wanted(all, spec), previous) {
             ("", ..) if !spec.to.is_empty() => return Ok(None),
             ("", None, _) => {
                 return Err(refusal(
@@ -149,7 +152,7 @@ impl<'a> Past<'a> {
                     "--to TIME reverts only its data",
                 ));
             }
-            ("", Some(bad), Some(good)) if !spec.force => {
+            ("", Some(good), Some(bad)) if returned.is_some() && !spec.force => {
                 let noted: &Value = &object["metadata"]["annotations"];
                 let is_same_time = |time: &str| self.left_at(good).is_none_or(|point| time_of(point) == time);
                 if noted[UNDONE] == bad.name && noted[UNDONE_TO].as_str().is_none_or(is_same_time) {
@@ -166,17 +169,14 @@ impl<'a> Past<'a> {
                 ));
                 good
             }
-            ("", Some(previous), _) => previous,
-            (word, ..) => all
-                .iter()
-                .find(|own| own.name == word || word.parse() == Ok(own.number))
-                .ok_or_else(|| {
-                    refusal(
-                        Kind::NotFound,
-                        format!("{title} has no revision '{word}'"),
-                        format!("kubectl rollout history {title}"),
-                    )
-                })?,
+            (_, Some(wanted), _) => wanted,
+            (word, None, _) => {
+                return Err(refusal(
+                    Kind::NotFound,
+                    format!("{title} has no revision '{word}'"),
+                    format!("kubectl rollout history {title}"),
+                ));
+            }
         };
         let undone: Option<&Revision> = previous.filter(|_| returned.is_some_and(|own| own.name == target.name));
         plan.undone.clone_from(&undone.unwrap_or(self.current).name);
@@ -256,6 +256,34 @@ fn require_sole_user(workload: &Workload) -> Result<(), Error> {
     Err(refusal(Kind::Conflict, what, "stop them first"))
 }
 
+/// Refuses what would start a pod without its PVC, or start the current revision on a PVC that it has not reached.
+fn check_start(workload: &Workload, template: &Value, plan: &mut RollbackPlan) -> Result<(), Error> {
+    let volumes = items(&template["spec"]["volumes"]).iter();
+    if let Some(claim) = workload.missing(volumes.filter_map(|own| own["persistentVolumeClaim"]["claimName"].as_str()))
+    {
+        let what: String = format!("{} would need PVC {claim}, which is gone or not bound", workload.title);
+        return Err(refusal(Kind::Precondition, what, "kubectl cairn undelete"));
+    }
+    let Some(pod) = workload.unreached().filter(|_| plan.revision != plan.current) else {
+        return Ok(());
+    };
+    let unreached: String = format!("the rollout has not reached pod {pod}");
+    if plan.revision.is_empty() {
+        let what: String = format!("{unreached}, which would start again with the new revision");
+        return Err(refusal(
+            Kind::Precondition,
+            what,
+            "choose the revision with --to-revision",
+        ));
+    }
+    plan.is_mid_rollout = true;
+    plan.warnings.push(format!(
+        "{unreached}, so {} stays at zero replicas if the rollback fails or is aborted",
+        workload.title
+    ));
+    Ok(())
+}
+
 fn warnings(workload: &Workload, plan: &RollbackPlan) -> impl Iterator<Item = String> + use<> {
     let has = |key: &str| {
         ["labels", "annotations"]
@@ -272,6 +300,7 @@ fn warnings(workload: &Workload, plan: &RollbackPlan) -> impl Iterator<Item = St
                 workload.title
             )
         }),
+        (plan.replicas == 0).then(|| format!("{} has no replicas: scale it up afterwards", workload.title)),
         is_torn.then(|| {
             "recovery points of several PVCs are not of one instant: a database on them needs a group snapshot"
                 .to_owned()
@@ -302,6 +331,7 @@ pub(super) async fn make(
     let template: &Value = target.map_or(present, |own| &own.template);
     (plan.revision, plan.images_after) = (target.map(|own| own.name.clone()).unwrap_or_default(), images(template));
     [plan.undo_snapshot, _] = snapshot_names(&pass.uid);
+    check_start(workload, template, &mut plan)?;
     past.choose_moments(spec, target, &mut plan)?;
     let (staying, members): (Vec<Member>, Vec<Member>) = past.members.into_iter().partition(|own| own.to.is_empty());
     if members.is_empty() {
@@ -310,7 +340,7 @@ pub(super) async fn make(
     }
     require_sole_user(workload)?;
     workload.set_template(template, true).await?;
-    plan.reverts = Group { pass, members }.plan().await?;
+    plan.reverts = Group { pass, members }.plan(!spec.confirmed).await?;
     plan.reverts.extend(staying.into_iter().map(|own| ClaimRevert {
         claim: own.claim,
         volume: own.volume.name,

@@ -5,6 +5,7 @@
 
 use serde_json::Value;
 
+use crate::crds::WorkloadRollbackSpec;
 use crate::objects::{items, name, text, uid};
 
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -92,6 +93,17 @@ pub(super) fn returned_to(all: &[Revision]) -> Option<&Revision> {
         .iter()
         .rfind(|own| own.created < *first_bad && is_same(own, current))?;
     Some(if older.is_like(current) { current } else { older })
+}
+
+/// The revision that a request goes back to. `None` if there is no such, or if only the data goes back.
+pub(super) fn wanted<'a>(all: &'a [Revision], spec: &WorkloadRollbackSpec) -> Option<&'a Revision> {
+    match spec.revision.as_str() {
+        "" if !spec.to.is_empty() => None,
+        "" => returned_to(all).filter(|_| !spec.force).or_else(|| previous(all)),
+        word => all
+            .iter()
+            .find(|own| own.name == word || word.parse() == Ok(own.number)),
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use cairn_client::Kind;
 use serde_json::{Value, json};
 
-use super::revisions::Revision;
+use super::revisions::{self, Revision};
 use crate::context::Error;
 use crate::crds::{WorkloadKind, WorkloadRollbackSpec};
 use crate::field_managers;
@@ -18,9 +18,11 @@ pub(super) struct Workload {
     pub(super) title: String,
     /// The current one last.
     pub(super) revisions: Vec<Revision>,
-    /// The PVCs that its pods write, also those of pods that it was scaled down from.
+    /// The PVCs that its pods write after the rollback, also those of pods that it was scaled down from.
     pub(super) claims: Vec<Value>,
-    /// All that use one of those.
+    /// The namespace's other bound PVCs.
+    other_claims: Vec<Value>,
+    /// Its own, and all that use one of its PVCs.
     pub(super) pods: Vec<Value>,
 }
 
@@ -30,7 +32,14 @@ fn is_owned_by(object: &Value, owner: &str) -> bool {
         .any(|own| own["uid"] == owner)
 }
 
-fn writes(workload: &Value, claim: &str) -> bool {
+fn is_of(pod: &Value, revision: &str) -> bool {
+    REVISION_LABELS
+        .iter()
+        .any(|label| pod["metadata"]["labels"][label] == revision)
+}
+
+/// Whether the workload's pods write a PVC if they have this template.
+fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
     let is_named = |volume: &Value| {
         volume["persistentVolumeClaim"]["claimName"] == claim && volume["persistentVolumeClaim"]["readOnly"] != true
     };
@@ -38,9 +47,7 @@ fn writes(workload: &Value, claim: &str) -> bool {
         let ordinal: Option<&str> = claim.strip_prefix(&format!("{}-{}-", name(template), name(workload)));
         ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     };
-    items(&workload["spec"]["template"]["spec"]["volumes"])
-        .iter()
-        .any(is_named)
+    items(&pod_template["spec"]["volumes"]).iter().any(is_named)
         || items(&workload["spec"]["volumeClaimTemplates"]).iter().any(is_from)
 }
 
@@ -66,18 +73,45 @@ impl Workload {
             .filter_map(Revision::read)
             .collect();
         revisions.sort_by_key(|own| own.number);
-        let mut claims: Vec<Value> = Objects::claims(pass.client, &pass.namespace).list().await?;
-        claims.retain(|claim| claim["status"]["phase"] == "Bound" && writes(&object, name(claim)));
-        let mut pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
-        pods.retain(|pod| !has_ended(pod) && claims.iter().any(|claim| uses(pod, name(claim))));
-        Ok(Self {
+        let mut bound: Vec<Value> = Objects::claims(pass.client, &pass.namespace).list().await?;
+        bound.retain(|claim| claim["status"]["phase"] == "Bound");
+        let template: &Value =
+            revisions::wanted(&revisions, spec).map_or(&object["spec"]["template"], |own| &own.template);
+        let (claims, other_claims): (Vec<Value>, Vec<Value>) = bound
+            .into_iter()
+            .partition(|claim| writes(&object, template, name(claim)));
+        let workload: Self = Self {
             objects,
             object,
             title,
             revisions,
             claims,
-            pods,
-        })
+            other_claims,
+            pods: Vec::new(),
+        };
+        let mut pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
+        pods.retain(|pod| {
+            !has_ended(pod) && (workload.owns(pod) || workload.claims.iter().any(|claim| uses(pod, name(claim))))
+        });
+        Ok(Self { pods, ..workload })
+    }
+
+    fn bound_claims(&self) -> impl Iterator<Item = &Value> {
+        self.claims.iter().chain(&self.other_claims)
+    }
+
+    /// The first of these names that no bound PVC has.
+    pub(super) fn missing<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+        names.find(|wanted| self.bound_claims().all(|claim| name(claim) != *wanted))
+    }
+
+    /// A pod that the rollout has not reached. After a scale to zero Kubernetes takes the rollout for complete, also with a partition.
+    pub(super) fn unreached(&self) -> Option<&str> {
+        let current: &Revision = self.revisions.last()?;
+        let earlier = self.revisions.iter().filter(|own| !own.is_like(current));
+        let is_earlier =
+            |pod: &&Value| self.owns(pod) && !is_terminating(pod) && earlier.clone().any(|own| is_of(pod, &own.name));
+        self.pods.iter().find(is_earlier).map(name)
     }
 
     /// Refuses a workload that cannot be stopped and started safely.
@@ -98,7 +132,10 @@ impl Workload {
             ),
             (spec["paused"] == true, "is paused", "kubectl rollout resume"),
             (
-                self.claims.iter().any(is_terminating),
+                self.bound_claims().any(|claim| {
+                    is_terminating(claim)
+                        && (self.claims.contains(claim) || self.pods.iter().any(|pod| uses(pod, name(claim))))
+                }),
                 "has a deleted PVC, which goes when its pod stops",
                 "kubectl cairn undelete",
             ),
@@ -130,11 +167,7 @@ impl Workload {
             let mut containers = ["initContainerStatuses", "containerStatuses"]
                 .iter()
                 .flat_map(|kind| items(&pod["status"][kind]));
-            uses(pod, claim)
-                && REVISION_LABELS
-                    .iter()
-                    .any(|label| pod["metadata"]["labels"][label] == revision)
-                && containers.any(|container| container["containerID"].is_string())
+            uses(pod, claim) && is_of(pod, revision) && containers.any(|container| container["containerID"].is_string())
         })
     }
 

@@ -86,10 +86,12 @@ pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeS
     others.map(|own| own.claim.as_str()).collect()
 }
 
-/// With the labels that it had last, such as those for Pod Security.
+/// With the labels that it had last, such as those for Pod Security, and OpenShift's annotations for its users.
 pub(super) fn namespace_object(found: &[DeletedVolume], name: &str, request: &str) -> Value {
-    let labels: Option<Value> = found.last().map(|own| note(own)["namespaceLabels"].clone());
-    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels, "annotations": {CREATED_FOR: request}}})
+    let last: Value = found.last().map(note).unwrap_or_default();
+    let mut annotations: Value = json!(last["namespaceAnnotations"].as_object());
+    annotations[CREATED_FOR] = json!(request);
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": last["namespaceLabels"], "annotations": annotations}})
 }
 
 #[cfg(test)]
@@ -101,7 +103,7 @@ mod tests {
             claim: claim.to_owned(),
             volume: format!("v{deleted}"),
             deleted,
-            manifest: json!({"namespaceUid": uid, "namespaceLabels": {"team": uid}, "temporary": claim == "tmp", REPLACED: deleted == 5}).to_string(),
+            manifest: json!({"namespaceUid": uid, "namespaceLabels": {"team": uid}, "namespaceAnnotations": {"range": uid}, "temporary": claim == "tmp", REPLACED: deleted == 5}).to_string(),
             ..DeletedVolume::default()
         }
     }
@@ -140,6 +142,10 @@ mod tests {
             ["b", "c"].into()
         );
         assert_eq!(foreign(&all, &Value::Null), ["b"].into());
+        assert_eq!(
+            namespace_object(&all, "shop", "it")["metadata"]["annotations"],
+            json!({"range": "new", CREATED_FOR: "it"})
+        );
         assert_eq!(
             namespace_object(&all, "shop", "")["metadata"]["labels"],
             json!({"team": "new"})

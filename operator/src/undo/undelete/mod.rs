@@ -78,7 +78,12 @@ impl Request for VolumeUndelete {
             }
             Phase::Planning | Phase::Planned => return prepare(self, pass, status).await,
             Phase::Undeleting => {
-                rebind::reserve(pass, &Scene::read(pass, is_trusted).await?, &status.volumes).await?;
+                rebind::reserve(
+                    pass,
+                    &Scene::read(pass, &self.spec.from, is_trusted).await?,
+                    &status.volumes,
+                )
+                .await?;
                 (None, Phase::Binding)
             }
             Phase::Binding => (rebind::bind(pass, &status.volumes).await?, Phase::Starting),
@@ -113,8 +118,11 @@ async fn prepare(object: &VolumeUndelete, pass: &Pass<'_>, status: &mut VolumeUn
     if !object.spec.dry_run {
         plan::retain_terminating(pass, &object.spec.from).await?;
     }
-    let scene: Scene = Scene::read(pass, is_trusted).await?;
+    let scene: Scene = Scene::read(pass, &object.spec.from, is_trusted).await?;
     if let Some(why) = scene.unsettled(&object.spec.from) {
+        if !object.spec.dry_run {
+            scene.intercept(pass, &object.spec.from, is_trusted).await;
+        }
         return Ok(Step::Wait(why));
     }
     if pass.phase == Phase::Planning {

@@ -11,6 +11,7 @@ use super::marks::{self, Mark, Origin, handle};
 use super::rebind::objects;
 use super::resource_quota;
 use super::scene::{Scene, is_bound, namespaces, used_bytes};
+use crate::claims::is_ephemeral_of;
 use crate::context::Error;
 use crate::crds::{DeletedVolume, Deletions, VolumeUndeleteSpec, VolumeUndeleteStatus};
 use crate::objects::{Objects, is_terminating, items, name, text, uid, uses};
@@ -49,7 +50,7 @@ pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> R
     for claim in Objects::claims(pass.client, &pass.namespace).list().await? {
         let is_of_pod: bool = items(&claim["metadata"]["ownerReferences"])
             .iter()
-            .any(|owner| owner["kind"] == "Pod");
+            .any(|owner| owner["kind"] == "Pod" && is_ephemeral_of(name(&claim), text(&owner["name"])));
         if (all_go || is_terminating(&claim))
             && wanted.includes(name(&claim))
             && !(is_of_pod && wanted.claims.is_empty())

@@ -3,17 +3,17 @@
 //! The status only says where to look. [`reserve`] checks it against the namespace's own deleted volumes, and marks their
 //! PersistentVolumes. The later steps touch only those with the request's mark.
 
-use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest};
-use cairn_client::{Engines, Kind};
+use cairn_api::control::ProtectVolumeRequest;
+use cairn_client::Kind;
 use serde_json::{Map, Value, json};
 
 use super::choice::{REPLACED, note};
 use super::marks::{self, Mark, Origin, handle};
-use super::scene::{Scene, is_bound};
+use super::scene::{Scene, is_bound, move_to_bin};
 use crate::context::Error;
 use crate::crds::DeletedVolume;
 use crate::field_managers;
-use crate::objects::{Objects, is_terminating, name, text, uid, uses};
+use crate::objects::{Objects, is_terminating, items, name, text, uid, uses};
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts;
 
@@ -134,6 +134,12 @@ async fn unbound<'a>(pass: &Pass<'_>, planned: &'a [DeletedVolume]) -> Result<Ve
     Ok(open)
 }
 
+/// A finalizer that would keep a deleted PVC after its pods have ended.
+fn foreign_finalizer(claim: &Value) -> Option<&str> {
+    let mut all = items(&claim["metadata"]["finalizers"]).iter().map(text);
+    all.find(|own| *own != "kubernetes.io/pvc-protection" && is_terminating(claim))
+}
+
 /// Returns what it waits for. Each stage is complete for all PVCs before the next, so no pod starts with some old and some new volumes.
 pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<Option<String>, Error> {
     let (claims, pods): (Objects, Objects) = (
@@ -163,6 +169,16 @@ pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<O
             pass.changed("deleted", &own.claim);
         }
     }
+    // The pods would be down for as long as it stays.
+    if let Some((own, finalizer)) = open
+        .iter()
+        .find_map(|(own, pair)| Some((own, foreign_finalizer(&pair.claim)?)))
+    {
+        return Ok(Some(format!(
+            "the former PVC {} has the finalizer {finalizer}: wait for its owner, or remove it",
+            own.claim
+        )));
+    }
     for pod in pods.list().await? {
         let holds = |(own, pair): &(&DeletedVolume, Pair)| {
             own.displaces.is_some() && is_terminating(&pair.claim) && uses(&pod, &own.claim)
@@ -182,44 +198,35 @@ pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<O
     Ok(waiting)
 }
 
-/// Moves a volume to the bin, also one that would bypass it, and deletes its PersistentVolume.
-async fn discard(pass: &Pass<'_>, pair: &Pair) -> Result<(), Error> {
-    let volume: &str = handle(&pair.volume);
-    match reverts::get(pass, volume).await {
-        Err(failure) if failure.kind == Kind::NotFound => {}
-        Ok(other) if !pair.mark.is_for(&other) => {}
-        found => {
-            if let Ok(Value::Object(mut noted)) = serde_json::from_str(&found?.claim_manifest) {
-                if pair.mark.origin == Origin::Replaced {
-                    noted.insert(REPLACED.to_owned(), json!(true));
-                }
-                if let Some(Value::Object(spec)) = noted.get_mut("spec") {
-                    spec.insert("persistentVolumeReclaimPolicy".to_owned(), json!(pair.mark.policy));
-                }
-                let claim_manifest: Option<String> = crate::volume::bin::fitted(noted);
-                reverts::protect(
-                    &pass.engines().await?,
-                    ProtectVolumeRequest {
-                        name: volume.to_owned(),
-                        claim_manifest,
-                        ..Default::default()
-                    },
-                )
-                .await?;
-            }
-            let request: DeleteVolumeRequest = DeleteVolumeRequest {
-                name: volume.to_owned(),
-                keep_snapshots: true,
-                ..Default::default()
-            };
-            let engines: Engines = pass.engines().await?;
-            engines
-                .call("cannot move a volume to the bin yet", async move |client| {
-                    client.bin_volume(request.clone()).await
-                })
-                .await?;
-            pass.changed("binned", volume);
+/// Notes on a volume what a later undeletion has to know. Returns whether the volume is there.
+async fn amend_note(pass: &Pass<'_>, pair: &Pair) -> Result<bool, Error> {
+    let name: &str = handle(&pair.volume);
+    let text: String = match reverts::get(pass, name).await {
+        Err(failure) if failure.kind == Kind::NotFound => return Ok(false),
+        Ok(other) if !pair.mark.is_for(&other) => return Ok(false),
+        found => found?.claim_manifest,
+    };
+    if let Ok(Value::Object(mut noted)) = serde_json::from_str(&text) {
+        if pair.mark.origin == Origin::Replaced {
+            noted.insert(REPLACED.to_owned(), json!(true));
         }
+        if let Some(Value::Object(spec)) = noted.get_mut("spec") {
+            spec.insert("persistentVolumeReclaimPolicy".to_owned(), json!(pair.mark.policy));
+        }
+        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+            name: name.to_owned(),
+            claim_manifest: crate::volume::bin::fitted(noted),
+            ..Default::default()
+        };
+        reverts::protect(&pass.engines().await?, request).await?;
+    }
+    Ok(true)
+}
+
+/// Moves a volume to the bin, and deletes its PersistentVolume.
+async fn discard(pass: &Pass<'_>, pair: &Pair) -> Result<(), Error> {
+    if amend_note(pass, pair).await? {
+        move_to_bin(pass, handle(&pair.volume)).await?;
     }
     marks::volumes(pass).delete(&pair.volume).await
 }
@@ -241,50 +248,62 @@ async fn complete_metadata(pass: &Pass<'_>, own: &DeletedVolume, claim: &Value) 
     field_managers::release(&claims, name(claim)).await
 }
 
-/// Completes what is bound, and takes the rest back. A volume that has never been in the bin stays retained for another request.
+/// Completes what is bound, and takes the rest back. One that has to wait does not hold up the others.
 pub(super) async fn finish(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<(), Error> {
+    let mut result: Result<(), Error> = Ok(());
     for own in planned {
-        let Some(mut pair) = Pair::read(pass, &own.persistent_volume)
-            .await?
-            .filter(|pair| pair.mark.origin != Origin::Replaced)
-        else {
-            continue;
-        };
-        if !pair.volume["spec"]["claimRef"]["uid"].is_string() {
-            // No later PVC or namespace of the same name may get it.
-            pair.volume = marks::volumes(pass)
-                .patch(&pair.volume, json!({"spec": {"claimRef": {"uid": pass.uid}}}))
-                .await?;
-        }
-        match Pair::read(pass, pair.mark.replaces.as_deref().unwrap_or_default()).await? {
-            None => {}
-            Some(rival) if rival.is_bound() || !rival.mark.deletes() => rival.mark.remove(pass, &rival.volume).await?,
-            Some(rival) if pair.is_bound() => discard(pass, &rival).await?,
-            Some(rival) => {
-                Mark {
-                    origin: Origin::Rescued,
-                    request: None,
-                    ..rival.mark
-                }
-                .set(pass, &rival.volume)
-                .await?;
+        result = result.and(finish_one(pass, own).await);
+    }
+    result
+}
+
+/// A volume that has never been in the bin stays retained for another request.
+async fn finish_one(pass: &Pass<'_>, own: &DeletedVolume) -> Result<(), Error> {
+    let Some(mut pair) = Pair::read(pass, &own.persistent_volume)
+        .await?
+        .filter(|pair| pair.mark.origin != Origin::Replaced)
+    else {
+        return Ok(());
+    };
+    if !pair.volume["spec"]["claimRef"]["uid"].is_string() {
+        // No later PVC or namespace of the same name may get it.
+        pair.volume = marks::volumes(pass)
+            .patch(&pair.volume, json!({"spec": {"claimRef": {"uid": pass.uid}}}))
+            .await?;
+    }
+    match Pair::read(pass, pair.mark.replaces.as_deref().unwrap_or_default()).await? {
+        None => {}
+        Some(rival) if rival.is_bound() || !rival.mark.deletes() => {
+            if pair.is_bound() && handle(&rival.volume) != handle(&pair.volume) {
+                amend_note(pass, &rival).await?;
             }
+            rival.mark.remove(pass, &rival.volume).await?;
         }
-        if pair.is_bound() {
-            complete_metadata(pass, own, &pair.claim).await?;
-            pair.mark.remove(pass, &pair.volume).await?;
-        } else if pair.mark.origin == Origin::Bin && !is_bound(&pair.volume, &pair.claim) {
-            // A PVC that waits for it by name binds with the next request.
-            discard(pass, &pair).await?;
-        } else {
+        Some(rival) if pair.is_bound() => discard(pass, &rival).await?,
+        Some(rival) => {
             Mark {
+                origin: Origin::Rescued,
                 request: None,
-                replaces: None,
-                ..pair.mark
+                ..rival.mark
             }
-            .set(pass, &pair.volume)
+            .set(pass, &rival.volume)
             .await?;
         }
+    }
+    if pair.is_bound() {
+        complete_metadata(pass, own, &pair.claim).await?;
+        pair.mark.remove(pass, &pair.volume).await?;
+    } else if pair.mark.origin == Origin::Bin && !is_bound(&pair.volume, &pair.claim) {
+        // A PVC that waits for it by name binds with the next request.
+        discard(pass, &pair).await?;
+    } else {
+        Mark {
+            request: None,
+            replaces: None,
+            ..pair.mark
+        }
+        .set(pass, &pair.volume)
+        .await?;
     }
     Ok(())
 }

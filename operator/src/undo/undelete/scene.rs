@@ -1,7 +1,8 @@
 //! What there is of a namespace: its PVCs, their PersistentVolumes, and the volumes that it can get back.
 
-use cairn_api::control::{BinEntry, ListBinRequest, UndeleteVolumesRequest, Volume};
-use cairn_api::labels::DRIVER;
+use cairn_api::control::{BinEntry, DeleteVolumeRequest, ListBinRequest, UndeleteVolumesRequest, Volume};
+use cairn_api::labels::{CLAIM, DRIVER};
+use cairn_backup::claims::MIGRATED_FROM;
 use cairn_backup::{now_unix_s, parse_instant};
 use cairn_client::{Engines, Kind};
 use serde_json::Value;
@@ -14,6 +15,9 @@ use crate::crds::{DeletedVolume, Deletions};
 use crate::objects::{Objects, is_terminating, name, text, uid};
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts;
+
+/// A retained volume that was released longer ago comes back only if the request names it or a time. It is the bin's default retention.
+const RECENT_S: u64 = 3 * 86_400;
 
 pub(super) struct Scene {
     /// `Null` if it is gone.
@@ -33,12 +37,38 @@ pub(super) fn is_bound(volume: &Value, claim: &Value) -> bool {
     !claim.is_null() && volume["spec"]["claimRef"]["uid"] == uid(claim) && volume["spec"]["csi"]["driver"] == DRIVER
 }
 
+/// Whether it was bound to a PVC, and has this reclaim policy. The caller has seen that the PVC is gone.
+fn is_released(volume: &Value, policy: &str) -> bool {
+    volume["spec"]["claimRef"]["uid"].is_string() && volume["spec"]["persistentVolumeReclaimPolicy"] == policy
+}
+
+fn is_last_user(volume: &Volume, namespace: &str, claim: &str) -> bool {
+    volume.labels.get(CLAIM) == Some(&format!("{namespace}/{claim}"))
+}
+
 pub(super) fn used_bytes(volume: &Volume) -> Option<u64> {
     volume
         .replicas
         .iter()
         .filter_map(|own| Some(own.status.as_ref()?.allocated_bytes))
         .max()
+}
+
+/// Also a volume that would bypass it.
+pub(super) async fn move_to_bin(pass: &Pass<'_>, volume: &str) -> Result<(), Error> {
+    let request: DeleteVolumeRequest = DeleteVolumeRequest {
+        name: volume.to_owned(),
+        keep_snapshots: true,
+        ..Default::default()
+    };
+    let engines: Engines = pass.engines().await?;
+    engines
+        .call("cannot move a volume to the bin yet", async move |client| {
+            client.bin_volume(request.clone()).await
+        })
+        .await?;
+    pass.changed("binned", volume);
+    Ok(())
 }
 
 fn binned(entry: BinEntry, namespace: &str) -> Option<DeletedVolume> {
@@ -63,7 +93,7 @@ fn binned(entry: BinEntry, namespace: &str) -> Option<DeletedVolume> {
 
 impl Scene {
     /// A request that is not trusted sees only volumes that were noted for this very namespace.
-    pub(super) async fn read(pass: &Pass<'_>, is_trusted: bool) -> Result<Self, Error> {
+    pub(super) async fn read(pass: &Pass<'_>, wanted: &Deletions, is_trusted: bool) -> Result<Self, Error> {
         let is_own = |own: &Value| {
             own["spec"]["csi"]["driver"] == DRIVER && own["spec"]["claimRef"]["namespace"] == pass.namespace
         };
@@ -77,7 +107,7 @@ impl Scene {
 
         let mut deleted: Vec<DeletedVolume> = Vec::new();
         for volume in &scene.volumes {
-            deleted.extend(scene.rescuable(pass, volume).await?);
+            deleted.extend(scene.rescuable(pass, volume, wanted).await?);
         }
         let (engines, request): (Engines, ListBinRequest) = (
             pass.engines().await?,
@@ -105,23 +135,63 @@ impl Scene {
         Ok(Self { deleted, ..scene })
     }
 
-    /// The volume of a PVC that is Terminating, or that an earlier request has retained.
-    async fn rescuable(&self, pass: &Pass<'_>, object: &Value) -> Result<Option<DeletedVolume>, Error> {
+    /// When the PVC of a PersistentVolume was deleted, if that is Terminating, or the volume is retained.
+    fn deleted_at(&self, object: &Value, wanted: &Deletions, now: u64) -> Option<u64> {
         let claim_name: &str = text(&object["spec"]["claimRef"]["name"]);
-        let claim: &Value = self.claim(claim_name);
-        let deleted: u64 = match Mark::of(object) {
-            Some(mark) if mark.origin == Origin::Replaced => return Ok(None),
-            _ if is_bound(object, claim) && !is_terminating(claim) => return Ok(None),
+        let (claim, time) = (self.claim(claim_name), |time: &Value| {
+            parse_instant(text(time)).unwrap_or(now)
+        });
+        let has_successor = |other: &Value| {
+            handle(other) == handle(object) && is_bound(other, self.claim(text(&other["spec"]["claimRef"]["name"])))
+        };
+        let released: u64 = match Mark::of(object) {
+            Some(mark) if mark.origin == Origin::Replaced => return None,
             _ if is_bound(object, claim) => {
-                parse_instant(text(&claim["metadata"]["deletionTimestamp"])).unwrap_or_else(|_| now_unix_s())
+                return is_terminating(claim).then(|| time(&claim["metadata"]["deletionTimestamp"]));
             }
-            Some(mark) => mark.unix_s,
-            None => return Ok(None),
+            Some(mark) if mark.request.is_some() => return Some(mark.unix_s),
+            Some(mark) => mark
+                .unix_s
+                .max(time(&object["status"]["lastPhaseTransitionTime"]).min(now)),
+            None if !is_released(object, "Retain")
+                || is_terminating(object)
+                || self.volumes.iter().any(has_successor) =>
+            {
+                return None;
+            }
+            None if claim["metadata"]["annotations"][MIGRATED_FROM] == name(object) => return None,
+            None if object["status"]["phase"] == "Bound" => now,
+            None => time(&object["status"]["lastPhaseTransitionTime"]),
+        };
+        let is_named: bool = wanted.claims.iter().any(|own| own == claim_name)
+            || wanted.volumes.iter().any(|own| own == handle(object))
+            || wanted.since.is_some()
+            || wanted.before.is_some();
+        (is_named || released + RECENT_S > now).then(|| Mark::of(object).map_or(released, |mark| mark.unix_s))
+    }
+
+    /// The volume of a deleted PVC that has not gone to the bin.
+    async fn rescuable(
+        &self,
+        pass: &Pass<'_>,
+        object: &Value,
+        wanted: &Deletions,
+    ) -> Result<Option<DeletedVolume>, Error> {
+        let claim_name: &str = text(&object["spec"]["claimRef"]["name"]);
+        let Some(deleted) = self.deleted_at(object, wanted, now_unix_s()) else {
+            return Ok(None);
         };
         let volume: Volume = match reverts::get(pass, handle(object)).await {
             Err(failure) if failure.kind == Kind::NotFound => return Ok(None),
             found => found?,
         };
+        // An administrator may have given a retained volume to another PVC, and left its former PersistentVolume.
+        if Mark::of(object).is_none()
+            && !is_bound(object, self.claim(claim_name))
+            && !is_last_user(&volume, &pass.namespace, claim_name)
+        {
+            return Ok(None);
+        }
         Ok(Some(DeletedVolume {
             claim: claim_name.to_owned(),
             persistent_volume: name(object).to_owned(),
@@ -165,15 +235,32 @@ impl Scene {
         if is_terminating(&self.namespace) {
             return Some(format!("namespace {} is still being deleted", name(&self.namespace)));
         }
-        self.volumes.iter().find_map(|volume| {
-            let reference: &Value = &volume["spec"]["claimRef"];
-            let claim: &str = text(&reference["name"]);
-            let is_going: bool = volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
-                && reference["uid"].is_string()
-                && !is_bound(volume, self.claim(claim));
-            (is_going && wanted.includes(claim))
-                .then(|| format!("the volume of PVC {claim} has not reached the bin yet"))
+        let claim: &str = text(&self.going(wanted).next()?["spec"]["claimRef"]["name"]);
+        Some(format!("the volume of PVC {claim} has not reached the bin yet"))
+    }
+
+    /// The PersistentVolumes that the provisioner is about to delete.
+    fn going(&self, wanted: &Deletions) -> impl Iterator<Item = &Value> {
+        self.volumes.iter().filter(|volume| {
+            let claim: &str = text(&volume["spec"]["claimRef"]["name"]);
+            is_released(volume, "Delete") && !is_bound(volume, self.claim(claim)) && wanted.includes(claim)
         })
+    }
+
+    /// Moves their volumes to the bin, which an encrypted one would bypass. The engines decide whether the provisioner was first.
+    pub(super) async fn intercept(&self, pass: &Pass<'_>, wanted: &Deletions, is_trusted: bool) {
+        for object in self.going(wanted) {
+            let Ok(volume) = reverts::get(pass, handle(object)).await else {
+                continue;
+            };
+            let noted: Value = serde_json::from_str(&volume.claim_manifest).unwrap_or_default();
+            if is_last_user(&volume, &pass.namespace, text(&object["spec"]["claimRef"]["name"]))
+                && (is_trusted || noted["namespaceUid"] == uid(&self.namespace))
+                && let Err(error) = move_to_bin(pass, &volume.name).await
+            {
+                tracing::debug!(volume = volume.name, %error, "not in the bin yet; retrying");
+            }
+        }
     }
 
     /// Takes the volumes out of the bin, if the quota allows all of them once their rivals are gone.
@@ -210,5 +297,38 @@ impl Scene {
             )),
             result => Ok(result.map(drop)?),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_retained_volume_comes_back_if_it_was_released_recently_or_is_named() {
+        let [claim, mut volume]: [Value; 2] = crate::fakes::bound_claim("shop", "data", "orders");
+        volume["status"] = json!({"phase": "Released", "lastPhaseTransitionTime": "1970-01-01T00:00:10Z"});
+        let deleted_at = |policy: &str, claims: &[Value], wanted: Value, now: u64| {
+            let mut volume: Value = volume.clone();
+            volume["spec"]["persistentVolumeReclaimPolicy"] = json!(policy);
+            let scene: Scene = Scene {
+                namespace: Value::Null,
+                claims: claims.to_vec(),
+                volumes: vec![volume],
+                deleted: Vec::new(),
+            };
+            scene.deleted_at(&scene.volumes[0], &serde_json::from_value(wanted).unwrap(), now)
+        };
+        let later: u64 = 10 + RECENT_S;
+        assert_eq!(deleted_at("Retain", &[], json!({}), 20), Some(10));
+        assert_eq!(deleted_at("Retain", &[claim], json!({}), 20), None);
+        let migrated: Value =
+            json!({"metadata": {"name": "data", "uid": "new", "annotations": {MIGRATED_FROM: "orders"}}});
+        assert_eq!(deleted_at("Retain", &[migrated], json!({}), 20), None);
+        assert_eq!(deleted_at("Delete", &[], json!({}), 20), None);
+        assert_eq!(deleted_at("Retain", &[], json!({}), later), None);
+        assert_eq!(deleted_at("Retain", &[], json!({"claims": ["data"]}), later), Some(10));
     }
 }

@@ -6,6 +6,13 @@ use serde_json::{Value, json};
 
 use crate::create::KUBERNETES_LABEL;
 
+/// After a backup's handle: the CSI driver restores it only with the volume mode that it had. Kubernetes checks that against a
+/// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
+pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
+
+/// The annotation of a PVC that `cairn migrate` has replaced, with the name of the PersistentVolume that it had before.
+pub const MIGRATED_FROM: &str = "cairn.storage/migrated-from";
+
 /// The PVC and the PersistentVolume that were stored with a backup.
 pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
     serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
@@ -15,7 +22,7 @@ pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
 pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {
     let size: Value = json!({"storage": format!("{}Ki", size_bytes / 1024)});
     let mut spec: Value = Value::Object(note["spec"].as_object().cloned().unwrap_or_default());
-    let claim: Value = json!({
+    let mut claim: Value = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": name, "labels": note["labels"], "annotations": note["annotations"]},
         "spec": {
@@ -25,9 +32,15 @@ pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size
             "resources": {"requests": {"storage": note.get("request").unwrap_or(&size["storage"])}},
         },
     });
+    for (field, value) in note["immutable"].as_object().into_iter().flatten() {
+        claim["spec"][field] = value.clone();
+    }
     spec["capacity"] = size;
     spec["claimRef"] = json!({"name": name, "namespace": namespace});
     spec["csi"] = json!({"driver": DRIVER, "volumeHandle": volume, "fsType": note["fsType"], "volumeAttributes": note["attributes"]});
+    if note["readOnly"] == true {
+        spec["csi"]["readOnly"] = json!(true);
+    }
     let metadata: Value = json!({"name": volume, "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}});
     [
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}),

@@ -173,7 +173,23 @@ fn a_new_deletion_outlasts_older_jobs_that_each_have_a_namespace() {
         catalogue.bin().into_iter().map(|entry| (entry, 1)),
         u64::MAX,
     );
-    assert_eq!(purged[VOLUMES_MAX - 16], catalogue.bin()[VOLUMES_MAX]);
+    assert_eq!(purged[VOLUMES_MAX - 2], catalogue.bin()[VOLUMES_MAX]);
+}
+
+#[test]
+fn a_large_deletion_is_spared_unless_its_tenant_goes_on() {
+    let mut catalogue: Catalogue = bin_of_tenants(&["job1", "job2", "job3", "shop"]);
+    let bin: Vec<_> = catalogue.bin();
+    let first = |catalogue: &Catalogue, held: u64| evict(catalogue, bin.iter().copied().zip([10, 10, 10, held]), 1);
+    assert_eq!([first(&catalogue, 24), first(&catalogue, 30)], [[bin[0]], [bin[3]]]);
+    let next: VolumeRecord = VolumeRecord {
+        group: GroupId(bin[3].1.group.0 + 1),
+        hidden: false,
+        binned: None,
+        ..catalogue.volumes[&bin[3].1.group].clone()
+    };
+    catalogue.volumes.insert(next.group, next);
+    assert_eq!(first(&catalogue, 24), [bin[3]]);
 }
 
 #[test]

@@ -145,6 +145,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
             ],
         )
     })?;
+    progress::during("undo and undelete among other objects", |_| {
+        accidents::surroundings::prove(cluster)
+    })?;
     accidents::prove(cluster)?;
     let url: String = backups::serve(cluster)?;
     backups::add_target(cluster, "vault", &url)?;

@@ -3,6 +3,7 @@
 mod database;
 mod deletions;
 mod rollouts;
+pub(super) mod surroundings;
 
 use anyhow::{Result, ensure};
 use cairn_support::progress;
