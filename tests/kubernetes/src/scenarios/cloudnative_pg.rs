@@ -162,7 +162,7 @@ fn revert(cluster: &Cluster) -> Result<()> {
 
 /// The PVCs belong to the `Cluster`, and are deleted with it.
 fn undelete(cluster: &Cluster) -> Result<()> {
-    printed(cluster, "delete clusters")?;
+    printed(cluster, "delete -n")?;
     shows(cluster, "kubectl get pvc -n shop -o name", "pg-", 0)?;
     printed(cluster, "cairn undelete")?;
     deploy(cluster, "shop")?;

@@ -26,7 +26,8 @@ impl App<'_> {
     }
 
     fn until(&self, words: &str) -> Result<String> {
-        patiently(&format!("{}: {words}", self.namespace), || self.kubectl(words))
+        let line: String = format!("kubectl -n {} {words}", self.namespace);
+        patiently(&line, || Ok(shell(self.cluster, &line).ok()?.stdout))
     }
 
     fn cairn(&self, command: &str, code: i32, words: &str) -> Result<()> {
