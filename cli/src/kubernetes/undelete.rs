@@ -43,10 +43,16 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
         "before": args.before.as_deref().map(moments::absolute),
     });
     let spec: Value = json!({"from": from, "replace": args.replace, "dryRun": args.dry_run, "confirmed": args.yes});
+    // Such a time is another one at each repetition.
+    let is_relative: bool = args
+        .before
+        .as_deref()
+        .is_some_and(|time| moments::absolute(time) != time);
     let is_same = |other: &Value| {
         !args.dry_run
             && (other["replace"] == true, other["from"]["adopt"] == true) == (args.replace, args.adopt)
-            && ["claimNamespace", "claims", "volumes", "before"]
+            && (is_relative || other["from"]["before"] == from["before"])
+            && ["claimNamespace", "claims", "volumes"]
                 .iter()
                 .all(|field| other["from"][field] == from[field])
     };

@@ -134,13 +134,14 @@ pub fn evict(
     chosen
 }
 
-/// Whether a tenant's entries are of several occasions, or it has created a volume after all of them.
+/// Whether a tenant's entries are of several occasions, or it has a volume that is newer than all those in the bin.
 fn is_busy(catalogue: &Catalogue, tenant: &str, entries: &[(Binned, Item)]) -> bool {
     let times = || entries.iter().map(|(binned, _)| binned.deleted_unix_s);
-    let newest: Option<GroupId> = entries.iter().map(|(_, item)| item.group).max();
-    let mut volumes = catalogue.volumes.with(VolumeKey::OfTenant(tenant.into()));
+    let volumes = catalogue.volumes.with(VolumeKey::OfTenant(tenant.into()));
     times().max() > times().min().map(|first| first.saturating_add(ACCIDENT_S))
-        || volumes.any(|volume| Some(volume.group) > newest)
+        || volumes
+            .max_by_key(|volume| volume.group)
+            .is_some_and(|newest| newest.binned.is_none())
 }
 
 /// `amounts` has 0 for the entries that are chosen already.

@@ -8,7 +8,7 @@ use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{DRIVER, items, name, text};
 
 /// On the new claim: the PersistentVolume that it had.
-pub(super) const ORIGIN: &str = cairn_backup::claims::MIGRATED_FROM;
+pub(super) const ORIGIN: &str = "cairn.storage/migrated-from";
 
 /// Of the claim that is copied to, and of the pod that copies. It cannot be that of anything of the user's.
 pub(super) fn temporary_name(claim: &Value) -> String {

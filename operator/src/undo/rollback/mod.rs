@@ -16,7 +16,7 @@ use self::workload::Workload;
 use super::request::{Pass, Request, Step, misplaced, refusal};
 use super::reverts::{Group, KEEP_DAYS};
 use crate::context::Error;
-use crate::crds::{Phase, Progress, RollbackPlan, WorkloadRollback, WorkloadRollbackStatus};
+use crate::crds::{Phase, Progress, RollbackPlan, WorkloadRollback, WorkloadRollbackSpec, WorkloadRollbackStatus};
 use crate::decoding;
 use crate::objects::{Objects, is_terminating};
 
@@ -123,8 +123,15 @@ async fn prepare(
     Ok(Step::Next(next))
 }
 
+/// With the PVCs of the planned revision. The default choice changes once that is restored.
+async fn planned(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Workload, Error> {
+    let mut spec: WorkloadRollbackSpec = object.spec.clone();
+    spec.revision.clone_from(&plan.revision);
+    Workload::find(pass, &spec).await
+}
+
 async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
-    let workload: Workload = Workload::find(pass, &object.spec).await?;
+    let workload: Workload = planned(object, pass, plan).await?;
     workload.check()?;
     if workload.revisions.last().is_none_or(|own| own.name != plan.current) {
         return Err(changed(&workload));
@@ -141,7 +148,7 @@ async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -
 
 /// A deployment tool may have scaled the workload up meanwhile. Its pods could not attach their volumes, and go before the reservation does.
 async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
-    let workload: Workload = Workload::find(pass, &object.spec).await?;
+    let workload: Workload = planned(object, pass, plan).await?;
     let is_aborted: bool = pass.is_deleted;
     if !plan.revision.is_empty() {
         let found = workload.revisions.iter().find(|own| own.name == plan.revision);
@@ -209,7 +216,7 @@ async fn start(
     } else {
         json!({})
     };
-    let workload: Workload = match Workload::find(pass, &object.spec).await {
+    let workload: Workload = match planned(object, pass, plan).await {
         Err(Error::Engine(failure)) if failure.kind == Kind::NotFound => return Ok(None),
         found => found?,
     };

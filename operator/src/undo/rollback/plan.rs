@@ -258,7 +258,11 @@ fn require_sole_user(workload: &Workload) -> Result<(), Error> {
 
 /// Refuses what would start a pod without its PVC, or start the current revision on a PVC that it has not reached.
 fn check_start(workload: &Workload, template: &Value, plan: &mut RollbackPlan) -> Result<(), Error> {
-    let volumes = items(&template["spec"]["volumes"]).iter();
+    // A claim template takes the place of a volume of its name, which some manifests have as a placeholder.
+    let claim_templates: &[Value] = items(&workload.object["spec"]["volumeClaimTemplates"]);
+    let volumes = items(&template["spec"]["volumes"])
+        .iter()
+        .filter(|own| claim_templates.iter().all(|claim| own["name"] != name(claim)));
     if let Some(claim) = workload.missing(volumes.filter_map(|own| own["persistentVolumeClaim"]["claimName"].as_str()))
     {
         let what: String = format!("{} would need PVC {claim}, which is gone or not bound", workload.title);

@@ -2,7 +2,6 @@
 
 use cairn_api::control::{BinEntry, DeleteVolumeRequest, ListBinRequest, UndeleteVolumesRequest, Volume};
 use cairn_api::labels::{CLAIM, DRIVER};
-use cairn_backup::claims::MIGRATED_FROM;
 use cairn_backup::{now_unix_s, parse_instant};
 use cairn_client::{Engines, Kind};
 use serde_json::Value;
@@ -40,6 +39,12 @@ pub(super) fn is_bound(volume: &Value, claim: &Value) -> bool {
 /// Whether it was bound to a PVC, and has this reclaim policy. The caller has seen that the PVC is gone.
 fn is_released(volume: &Value, policy: &str) -> bool {
     volume["spec"]["claimRef"]["uid"].is_string() && volume["spec"]["persistentVolumeReclaimPolicy"] == policy
+}
+
+/// Whether somebody has given a PVC its content, as a migration, a repair or a restore does. Its predecessor was not deleted by mistake.
+fn is_deliberate(claim: &Value) -> bool {
+    let is_chosen: bool = claim["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"].is_null();
+    claim["spec"]["dataSource"].is_object() || (claim["spec"]["volumeName"].is_string() && is_chosen)
 }
 
 fn is_last_user(volume: &Volume, namespace: &str, claim: &str) -> bool {
@@ -144,6 +149,8 @@ impl Scene {
         let has_successor = |other: &Value| {
             handle(other) == handle(object) && is_bound(other, self.claim(text(&other["spec"]["claimRef"]["name"])))
         };
+        let is_named: bool =
+            wanted.claims.iter().any(|own| own == claim_name) || wanted.volumes.iter().any(|own| own == handle(object));
         let released: u64 = match Mark::of(object) {
             Some(mark) if mark.origin == Origin::Replaced => return None,
             _ if is_bound(object, claim) => {
@@ -159,15 +166,13 @@ impl Scene {
             {
                 return None;
             }
-            None if claim["metadata"]["annotations"][MIGRATED_FROM] == name(object) => return None,
+            None if is_deliberate(claim) && !is_named => return None,
             None if object["status"]["phase"] == "Bound" => now,
             None => time(&object["status"]["lastPhaseTransitionTime"]),
         };
-        let is_named: bool = wanted.claims.iter().any(|own| own == claim_name)
-            || wanted.volumes.iter().any(|own| own == handle(object))
-            || wanted.since.is_some()
-            || wanted.before.is_some();
-        (is_named || released + RECENT_S > now).then(|| Mark::of(object).map_or(released, |mark| mark.unix_s))
+        let has_time: bool = wanted.since.is_some() || wanted.before.is_some();
+        (is_named || has_time || released + RECENT_S > now)
+            .then(|| Mark::of(object).map_or(released, |mark| mark.unix_s))
     }
 
     /// The volume of a deleted PVC that has not gone to the bin.
@@ -255,6 +260,7 @@ impl Scene {
             };
             let noted: Value = serde_json::from_str(&volume.claim_manifest).unwrap_or_default();
             if is_last_user(&volume, &pass.namespace, text(&object["spec"]["claimRef"]["name"]))
+                && (noted["temporary"] != true || !wanted.claims.is_empty())
                 && (is_trusted || noted["namespaceUid"] == uid(&self.namespace))
                 && let Err(error) = move_to_bin(pass, &volume.name).await
             {
@@ -324,9 +330,14 @@ mod tests {
         let later: u64 = 10 + RECENT_S;
         assert_eq!(deleted_at("Retain", &[], json!({}), 20), Some(10));
         assert_eq!(deleted_at("Retain", &[claim], json!({}), 20), None);
-        let migrated: Value =
-            json!({"metadata": {"name": "data", "uid": "new", "annotations": {MIGRATED_FROM: "orders"}}});
-        assert_eq!(deleted_at("Retain", &[migrated], json!({}), 20), None);
+        let mut next: Value = json!({"metadata": {"name": "data", "uid": "new"}, "spec": {"volumeName": "repaired"}});
+        assert_eq!(deleted_at("Retain", &[next.clone()], json!({}), 20), None);
+        assert_eq!(
+            deleted_at("Retain", &[next.clone()], json!({"claims": ["data"]}), 20),
+            Some(10)
+        );
+        next["metadata"]["annotations"] = json!({"pv.kubernetes.io/bound-by-controller": "yes"});
+        assert_eq!(deleted_at("Retain", &[next], json!({}), 20), Some(10));
         assert_eq!(deleted_at("Delete", &[], json!({}), 20), None);
         assert_eq!(deleted_at("Retain", &[], json!({}), later), None);
         assert_eq!(deleted_at("Retain", &[], json!({"claims": ["data"]}), later), Some(10));

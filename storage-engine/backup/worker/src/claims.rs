@@ -10,9 +10,6 @@ use crate::create::KUBERNETES_LABEL;
 /// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
 pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
 
-/// The annotation of a PVC that `cairn migrate` has replaced, with the name of the PersistentVolume that it had before.
-pub const MIGRATED_FROM: &str = "cairn.storage/migrated-from";
-
 /// The PVC and the PersistentVolume that were stored with a backup.
 pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
     serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()

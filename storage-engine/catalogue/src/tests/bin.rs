@@ -188,6 +188,16 @@ fn a_large_deletion_is_spared_unless_its_tenant_goes_on() {
         binned: None,
         ..catalogue.volumes[&bin[3].1.group].clone()
     };
+    let elsewhere: VolumeRecord = VolumeRecord {
+        binned: Some(bin[3].0),
+        ..next.clone()
+    };
+    catalogue.volumes.insert(next.group, elsewhere);
+    assert_eq!(
+        first(&catalogue, 24),
+        [bin[0]],
+        "its other deleted volume is on another disk"
+    );
     catalogue.volumes.insert(next.group, next);
     assert_eq!(first(&catalogue, 24), [bin[3]]);
 }

@@ -54,8 +54,10 @@ impl App<'_> {
 
     /// A StatefulSet whose pods have a PVC `own` each, and these others.
     fn deploy(&self, version: &str, claims: &[&str], replicas: u32, partition: u32) -> Result<()> {
+        // The volume `own` is a placeholder, as in CockroachDB's manifest.
         let volumes = claims
             .iter()
+            .chain(&["own"])
             .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
         let mounts = claims
             .iter()
