@@ -565,7 +565,10 @@ impl Stream {
     /// Starts a send of all output, unless one is under way.
     fn send(&mut self, context: &mut Context, device: DeviceId) {
         let known = self.output.len();
-        self.session.take_output(&mut self.output);
+        // What a slow client cannot take yet stays with the session, which can then hold its own requests back.
+        if !self.sending || self.output_bytes <= OUTPUT_BYTES_MAX {
+            self.session.take_output(&mut self.output);
+        }
         self.output_bytes += self.output[known..].iter().map(Bytes::len).sum::<usize>();
         if self.sending || self.broken || self.output_bytes == 0 {
             return;

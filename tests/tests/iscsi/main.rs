@@ -4,5 +4,6 @@
 mod access;
 mod conformance;
 mod linux;
+mod load;
 mod qemu;
 mod target;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
-use cairn_api::iscsi::{Credential, Export, PORTALS_MAX, Portal};
+use cairn_api::iscsi::{Credential, Export, NAME_BYTES_MAX, PORTALS_MAX, Portal};
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, NodeRecord, Sharer, SharingChange, TenancyCommand, VolumeRecord};
 use tokio::task::JoinSet;
@@ -132,6 +132,14 @@ pub(super) async fn export(
     })
 }
 
+/// A valid iSCSI name (RFC 7143, section 4.2.7). Its end keeps an initiator that logs in again from reaching another volume.
+fn target_name(volume: &str, cluster: &str, group: GroupId) -> String {
+    let end: String = format!(".{cluster:.8}-{group}");
+    let mut name: String = format!("iqn.2026-12.storage.cairn:{}", volume.replace('_', "-"));
+    name.truncate(NAME_BYTES_MAX - end.len());
+    name + &end
+}
+
 fn settings(catalogue: &Catalogue, volume: &VolumeRecord, request: api::ExportVolumeRequest) -> Export {
     let cluster: String = catalogue
         .cluster
@@ -141,11 +149,11 @@ fn settings(catalogue: &Catalogue, volume: &VolumeRecord, request: api::ExportVo
     let credential = |api::ChapCredential { user, secret }| Credential { user, secret };
     let kept: Option<&Export> = volume.sharing.iscsi.as_deref().filter(|_| request.keep);
     let mut export: Export = kept.cloned().unwrap_or_default();
-    // An initiator that logs in again must never reach another volume of the same name.
-    export.target = format!(
-        "iqn.2026-12.storage.cairn:{}.{cluster:.8}-{}",
-        volume.name, volume.group
-    );
+    // Initiators know a disk by its target's name. Nobody can have logged in to one that is too long.
+    export.target = match volume.sharing.iscsi.as_deref() {
+        Some(before) if before.target.len() <= NAME_BYTES_MAX => before.target.clone(),
+        _ => target_name(&volume.name, &cluster, volume.group),
+    };
     if !request.initiators.is_empty() {
         export.initiators = request.initiators.iter().map(|name| name.to_lowercase()).collect();
     }
@@ -201,4 +209,18 @@ async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRec
         ));
     }
     Ok(portals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_name_is_valid_and_tells_volumes_apart() {
+        let name = |volume: &str, group: u64| target_name(volume, "0123abcd-ef", GroupId(group));
+        assert_eq!(name("data", 2), "iqn.2026-12.storage.cairn:data.0123abcd-2");
+        assert_eq!(name("sql_data", 3), "iqn.2026-12.storage.cairn:sql-data.0123abcd-3");
+        let long: [String; 2] = [4, 5].map(|group| name(&"a".repeat(253), group));
+        assert!(long[0].len() == NAME_BYTES_MAX && long[0] != long[1]);
+    }
 }

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 /// The command window of a session. Immediate commands beyond it get TASK SET FULL.
 pub const COMMANDS_MAX: u32 = 128;
-/// The data of a session's unfinished commands. A command beyond it gets TASK SET FULL.
-pub const SESSION_BYTES_MAX: usize = 64 << 20;
+/// The data that a session asks for with R2Ts, until its commands end. Later commands wait for their R2T.
+pub const SOLICITED_BYTES_MAX: usize = 32 << 20;
+/// The data that waits to be sent, beyond which a session's commands wait.
+pub const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// The data of one command, as the Block Limits page reports it.
 pub const TRANSFER_BYTES_MAX: u32 = 8 << 20;
 /// `MaxRecvDataSegmentLength` and the highest `FirstBurstLength`.
@@ -24,6 +26,8 @@ pub const LOGIN_TIME_MAX: Duration = Duration::from_secs(15);
 pub const TICK: Duration = Duration::from_millis(500);
 /// Ticks for which a session may write after its initiator was last known to use it.
 pub const LEASE_TICKS: u64 = 8;
+/// Ticks without a reply from the volume before a read finds out whether it is stalled, or only makes a write wait.
+pub const PROBE_TICKS: u64 = 4;
 /// Ticks of silence before a NOP-In asks whether the initiator is still there.
 pub const PING_TICKS: u64 = 10;
 /// Ticks of silence before its session is closed.

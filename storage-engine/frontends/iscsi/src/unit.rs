@@ -5,8 +5,8 @@
 //! new table is being stored, no session hands over any. The gateway orders the table behind all earlier writes, also those that
 //! wait for a QoS limit. So a write either completes before PERSISTENT RESERVE OUT does, or is checked against the new table.
 //!
-//! The same order makes a read of the table a barrier. It is read again when a session begins or ends and after RESERVE, so that no command
-//! overtakes the writes that were in flight then.
+//! The same order makes a read of the table a barrier. It is read again when a session is replaced, when one ends with writes in flight,
+//! and after RESERVE, so that no command overtakes those writes. Other logins and logouts hold up nobody.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,7 +59,7 @@ pub(crate) struct State {
 
 impl State {
     /// Later commands wait for all writes in flight. A table that is in transit has that effect already.
-    fn barrier(&mut self) {
+    pub(crate) fn barrier(&mut self) {
         if matches!(self.reservations, Reservations::Known(_)) {
             self.reservations = Reservations::Unknown;
         }
@@ -144,8 +144,9 @@ impl Unit {
     /// Adds a session. It replaces an earlier one of the same nexus (session reinstatement).
     pub(crate) fn join(&self, login: &Established, nexus: Nexus) -> Option<u64> {
         self.change(|state| {
-            state.members.retain(|_, member| member.nexus != nexus);
-            state.barrier();
+            if state.members.extract_if(.., |_, member| member.nexus == nexus).count() > 0 {
+                state.barrier();
+            }
             if state.is_retired || state.members.len() >= SESSIONS_MAX {
                 return None;
             }
@@ -164,10 +165,12 @@ impl Unit {
         })
     }
 
-    pub(crate) fn leave(&self, session: u64) {
+    pub(crate) fn leave(&self, session: u64, was_writing: bool) {
         self.change(|state| {
             state.members.remove(&session);
-            state.barrier();
+            if was_writing {
+                state.barrier();
+            }
             if matches!(state.reservations, Reservations::InTransit(owner) if owner == session) {
                 state.reservations = Reservations::Unknown;
             }
@@ -192,7 +195,15 @@ impl Unit {
         if *self.state().export != *export {
             self.change(|state| {
                 state.export = Arc::new(export.clone());
-                state.members.retain(|_, member| export.admits(&member.initiator));
+                if state
+                    .members
+                    .extract_if(.., |_, member| !export.admits(&member.initiator))
+                    .count()
+                    > 0
+                {
+                    // Such an initiator may be admitted again before its former session has noticed.
+                    state.barrier();
+                }
             });
         }
     }

@@ -1,15 +1,18 @@
 //! Drives an initiator's login and its discovery sessions, and decides who may log in.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_api::block::Want;
-use cairn_api::iscsi::Export;
+use cairn_api::ids::GroupId;
+use cairn_api::iscsi::{Export, Portal};
 use cairn_catalogue::Catalogue;
 use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX};
 use cairn_iscsi::wire::{Digests, Pdu, Reader};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
+use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -19,6 +22,7 @@ use super::forward::Tunnel;
 use super::serve::{self, Local, Place, exported};
 use crate::config::Config;
 use crate::config::Listener;
+use crate::control::iscsi;
 use crate::peers::route;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -37,6 +41,15 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
     getrandom::fill(&mut random).map_err(Failure::unavailable)?;
     let mut login: Login = Login::new(random);
     let late = |_| Failure::unavailable(format!("it took more than {} s", LOGIN_TIME_MAX.as_secs()));
+    // A load balancer's health check connects and sends nothing.
+    if timeout(LOGIN_TIME_MAX, stream.peek(&mut [0]))
+        .await
+        .map_err(late)?
+        .unwrap_or(0)
+        == 0
+    {
+        return Ok(());
+    }
     let admission: Result<Admission, Failure> =
         timeout(LOGIN_TIME_MAX, Box::pin(negotiate(engine, &mut stream, &mut login)))
             .await
@@ -83,7 +96,7 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
     }
     let login: &Established = login.established();
     if login.target.is_empty() {
-        return Ok(Admission::Discovery(exports.into_iter().map(listed).collect()));
+        return Ok(Admission::Discovery(listed(engine, exports).await));
     }
     match serve::place(engine, login).await? {
         Place::Here(local) => Ok(Admission::Local(local)),
@@ -142,15 +155,34 @@ fn access(config: &Config, login: &Established, exports: &[Export]) -> Result<Ac
     })
 }
 
-fn listed(export: Export) -> ListedTarget {
-    ListedTarget {
-        name: export.target,
-        portals: export
-            .portals
-            .into_iter()
-            .map(|portal| (portal.address, portal.port))
-            .collect(),
+/// With the addresses that the portals' engines have now. One that does not answer keeps the address that it had at the export.
+async fn listed(engine: &Engine, exports: Vec<Export>) -> Vec<ListedTarget> {
+    let catalogue: Arc<Catalogue> = engine.meta.view();
+    let portals = exports.iter().flat_map(|export| &export.portals);
+    let nodes: BTreeSet<&str> = portals.map(|portal| portal.node.as_str()).collect();
+    let mut questions = Vec::new();
+    for node in nodes.into_iter().filter_map(|name| catalogue.node_by_name(name)) {
+        questions.push(async {
+            let reply = iscsi::probe(&engine.channels, &node.control_address, GroupId(0)).await?;
+            Some((node.name.clone(), reply.address))
+        });
     }
+    let current: BTreeMap<String, String> = join_all(questions).await.into_iter().flatten().collect();
+    let address = |portal: Portal| {
+        (
+            current
+                .get(&portal.node)
+                .filter(|own| !own.is_empty())
+                .cloned()
+                .unwrap_or(portal.address),
+            portal.port,
+        )
+    };
+    let target = |export: Export| ListedTarget {
+        name: export.target,
+        portals: export.portals.into_iter().map(address).collect(),
+    };
+    exports.into_iter().map(target).collect()
 }
 
 async fn discover(mut stream: TcpStream, login: &Established, mut targets: Vec<ListedTarget>) -> io::Result<()> {

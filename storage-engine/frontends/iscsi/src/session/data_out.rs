@@ -2,12 +2,15 @@
 //!
 //! A write goes to the volume while its data arrives, in the buffers that it was received into. Segments that are short, or end inside
 //! a page, are gathered first. So a broken connection never leaves half of a database's page, and a write is few operations.
+//!
+//! Tasks get their first R2T in the order of their arrival, and then all further ones. A task waits only for earlier ones, so the data
+//! that waits can never keep out the data that it waits for.
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockOp;
 
 use super::{Session, TaskId, WRITES};
-use crate::limits::SEGMENT_BYTES_MAX;
+use crate::limits::{SEGMENT_BYTES_MAX, SOLICITED_BYTES_MAX};
 use crate::scsi::{Outcome, Sense, Step, Then};
 use crate::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
 
@@ -29,6 +32,8 @@ struct Sequence {
     transfer_tag: u32,
     end: u32,
     data_sn: u32,
+    /// The tick of its R2T; 0 without one.
+    asked_at: u64,
 }
 
 /// The data of one task.
@@ -36,6 +41,8 @@ pub(super) struct DataOut {
     /// What the initiator is prepared to send, and what the CDB asks for.
     pub(super) offered: u32,
     pub(super) needed: u32,
+    /// What was missing when its turn for R2Ts came; 0 before that.
+    pub(super) solicited_bytes: usize,
     received: u32,
     sequence: Option<Sequence>,
     r2t_sn: u32,
@@ -53,11 +60,13 @@ impl DataOut {
         Self {
             offered,
             needed: 0,
+            solicited_bytes: 0,
             received: 0,
             sequence: Some(Sequence {
                 transfer_tag: NO_TAG,
                 end: offered.min(SEGMENT_BYTES_MAX),
                 data_sn: 0,
+                asked_at: 0,
             }),
             r2t_sn: 0,
             sink: Sink::Nowhere,
@@ -75,7 +84,11 @@ impl DataOut {
         None
     }
 
-    fn missing(&self) -> u32 {
+    pub(super) const fn is_expected(&self) -> bool {
+        self.sequence.is_some()
+    }
+
+    pub(super) fn missing(&self) -> u32 {
         self.needed.min(self.offered).saturating_sub(self.received)
     }
 
@@ -140,6 +153,7 @@ impl Session {
             task.outcome = Sense::DATA_LOST.into();
         }
         sequence.data_sn = sequence.data_sn.wrapping_add(1);
+        self.lease.renew(sequence.asked_at);
         let serial: u64 = task.serial;
         self.absorb(TaskId { tag, serial }, header.flags(), data)
     }
@@ -161,6 +175,22 @@ impl Session {
         Ok(())
     }
 
+    /// Gives waiting tasks their turn.
+    pub(super) fn solicit(&mut self) {
+        while let Some(id) = self.unsolicited.front().copied() {
+            let bytes: usize = self.task(id).map_or(0, |task| task.data.missing() as usize);
+            if self.solicited_bytes + bytes > SOLICITED_BYTES_MAX {
+                return;
+            }
+            self.unsolicited.pop_front();
+            if let Some(task) = self.task(id) {
+                task.data.solicited_bytes = bytes;
+                self.solicited_bytes += bytes;
+                self.advance(id.tag);
+            }
+        }
+    }
+
     /// Asks for more data, or answers a task that has nothing left to do. No status is sent while a sequence of data is open.
     pub(super) fn advance(&mut self, tag: u32) {
         let Some(task) = self.tasks.get_mut(&tag).filter(|task| task.data.sequence.is_none()) else {
@@ -169,6 +199,9 @@ impl Session {
         let data: &mut DataOut = &mut task.data;
         let length: u32 = data.missing().min(self.login.burst_bytes);
         if length > 0 && matches!(task.outcome, Outcome::Good(_)) {
+            if data.solicited_bytes == 0 {
+                return;
+            }
             self.serial_last += 1;
             let transfer_tag: u32 = u32::try_from(self.serial_last % u64::from(NO_TAG)).unwrap_or(0);
             let r2t: Header = Header::new(opcode::R2T, FINAL, tag)
@@ -182,6 +215,7 @@ impl Session {
                 transfer_tag,
                 end: data.received + length,
                 data_sn: 0,
+                asked_at: self.ticks,
             });
             self.writer.send(r2t, [], false);
         } else if task.steps == 0

@@ -7,6 +7,7 @@ use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use super::management::Response;
 use super::{Session, Task, TaskId};
 use crate::Unit;
+use crate::limits::UNSENT_BYTES_MAX;
 use crate::scsi::reservations::{Change, Notice, Table};
 use crate::scsi::{Class, Outcome, Sense, Step, Then, bytes_of};
 use crate::unit::{Reservations, State};
@@ -22,14 +23,32 @@ pub(super) enum Pending {
     StoreTable(TaskId, Table, Vec<Notice>),
     /// All writes before this task management request have ended.
     Barrier(Header, Response),
+    /// Any reply shows that the volume is not stalled.
+    Probe,
+}
+
+/// An operation that the volume has not answered.
+pub(super) struct InFlight {
+    pub(super) purpose: Pending,
+    /// What it transfers.
+    pub(super) bytes: u64,
+    pub(super) may_write: bool,
+}
+
+fn is_change(task: &Task, step: &Step) -> bool {
+    task.class == Class::Write || matches!(step, Step::Change(_) | Step::Reserve(_))
 }
 
 impl Session {
-    pub(super) fn submit(&mut self, op: BlockOp, pending: Pending) {
+    pub(super) fn submit(&mut self, op: BlockOp, purpose: Pending) {
         self.serial_last += 1;
         self.pending_bytes += op.payload_bytes();
-        self.pending
-            .insert(Tag(self.serial_last), (pending, op.payload_bytes()));
+        let own: InFlight = InFlight {
+            purpose,
+            bytes: op.payload_bytes(),
+            may_write: op.needs_attachment() && op != BlockOp::Reservations { replace: None },
+        };
+        self.pending.insert(Tag(self.serial_last), own);
         self.requests.push((Tag(self.serial_last), op));
     }
 
@@ -52,10 +71,19 @@ impl Session {
                 }
             }
         }
+        if !self.lease.is_held(state.ticks) && self.needs_ping() {
+            self.lease.ask(state.ticks, &mut self.writer);
+        }
         if !self.queue.is_empty() && matches!(state.reservations, Reservations::Unknown) {
             state.reservations = Reservations::InTransit(self.number);
             self.submit(BlockOp::Reservations { replace: None }, Pending::LoadTable);
         }
+    }
+
+    /// Whether a change waits, and no data is on its way that could renew the lease.
+    fn needs_ping(&self) -> bool {
+        let changes = |(id, step): &(TaskId, Step)| self.tasks.get(&id.tag).is_some_and(|task| is_change(task, step));
+        self.queue.iter().any(changes) && !self.tasks.values().any(|task| task.data.is_expected())
     }
 
     /// Whether the ORDERED attribute of this task or of an earlier one makes it wait.
@@ -68,10 +96,10 @@ impl Session {
         let Some(task) = self.tasks.get(&id.tag).filter(|task| task.serial == id.serial) else {
             return;
         };
-        let changes: bool = task.class == Class::Write || matches!(step, Step::Change(_) | Step::Reserve(_));
         let waits: bool = self.is_dormant(task)
             || self.pending_bytes >= PENDING_BYTES_MAX
-            || (changes && !self.lease.permits(state.ticks, &mut self.writer));
+            || self.writer.unsent_bytes() >= UNSENT_BYTES_MAX
+            || (is_change(task, &step) && !self.lease.is_held(state.ticks));
         let Some(is_admitted) = state.admits(self.nexus, task.class).filter(|_| !waits) else {
             return self.queue.push_back((id, step));
         };
@@ -143,6 +171,7 @@ impl Session {
                 self.end_step(id, Outcome::Good(Vec::new()));
             }
             (Pending::Barrier(request, response), Ok(_)) => self.managed(&request, response),
+            (Pending::Probe, _) => {}
             (_, Err(error)) => self.close(&error.to_string()),
         }
     }

@@ -1,10 +1,21 @@
 //! Keeps a write that was delayed on an abandoned path from overwriting newer data.
 //!
 //! A write can wait in a network or in a forwarding engine while its initiator gives up on that path, repeats it on another one, and
-//! goes on. So a session writes only while it holds a lease. The echo of a ping proves that the initiator still used the connection
-//! after the ping was sent, and the lease runs from then. Without one, writes wait for the next echo.
+//! goes on. So a session writes only while it holds a lease. Any answer to something that the target has sent proves that the initiator
+//! still used the connection after that was sent, and the lease runs from then:
+//!
+//! | the target has sent | the answer |
+//! |---|---|
+//! | a status | a later `ExpStatSN`, in any PDU |
+//! | an R2T | its data |
+//! | a ping | its echo |
+//!
+//! So a steady writer is never pinged. Without a lease, writes wait, and a ping goes out once no more data is expected. It is the last
+//! resort, because libiscsi before 1.20 drops a connection on which it has to echo while it has data to send.
 //!
 //! This assumes that an initiator waits longer than the lease before it uses another path. Linux waits at least five seconds by default.
+
+use std::collections::VecDeque;
 
 use crate::limits::LEASE_TICKS;
 use crate::wire::{FINAL, Header, NO_TAG, Writer, at, opcode};
@@ -13,14 +24,41 @@ use crate::wire::{FINAL, Header, NO_TAG, Writer, at, opcode};
 pub(super) struct Lease {
     since: u64,
     pinged_at: u64,
+    /// Recent times, each with the number of the first status that had not been sent by then.
+    unsent: VecDeque<(u64, u32)>,
 }
 
 impl Lease {
     /// A login is as good as an echo.
-    pub(super) const fn new(now: u64) -> Self {
+    pub(super) fn new(now: u64, writer: &Writer) -> Self {
         Self {
             since: now,
             pinged_at: now,
+            unsent: [(now, writer.stat_sn())].into(),
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: u64, writer: &Writer) {
+        self.unsent.retain(|(time, _)| time + LEASE_TICKS > now);
+        self.unsent.push_back((now, writer.stat_sn()));
+    }
+
+    /// The initiator has answered what was sent at this time or later.
+    pub(super) fn renew(&mut self, sent: u64) {
+        self.since = self.since.max(sent);
+    }
+
+    /// Takes the header of any PDU.
+    pub(super) fn heard(&mut self, header: &Header, writer: &Writer) {
+        // Numbers wrap, so they are compared by how many statuses have been sent since.
+        let age = |stat_sn: u32| writer.stat_sn().wrapping_sub(stat_sn);
+        let unacknowledged: u32 = age(header.get(at::EXP_STAT_SN));
+        if let Some((time, _)) = self.unsent.iter().rfind(|(_, first)| unacknowledged < age(*first)) {
+            self.renew(*time);
+        }
+        let echoed: u64 = header.get(at::TRANSFER_TAG).into();
+        if header.opcode() == opcode::NOP_OUT && echoed <= self.pinged_at {
+            self.renew(echoed);
         }
     }
 
@@ -35,19 +73,14 @@ impl Lease {
         );
     }
 
-    /// Takes a NOP-Out.
-    pub(super) fn echoed(&mut self, header: &Header) {
-        let sent: u64 = header.get(at::TRANSFER_TAG).into();
-        if sent <= self.pinged_at {
-            self.since = self.since.max(sent);
-        }
-    }
-
-    /// Whether the session may write. It asks for a renewal early enough that a steady writer never waits.
-    pub(super) fn permits(&mut self, now: u64, writer: &mut Writer) -> bool {
+    /// Pings, unless the last ping may still be answered in time.
+    pub(super) fn ask(&mut self, now: u64, writer: &mut Writer) {
         if now - self.pinged_at >= LEASE_TICKS / 2 {
             self.ping(now, writer);
         }
+    }
+
+    pub(super) const fn is_held(&self, now: u64) -> bool {
         now - self.since < LEASE_TICKS
     }
 }

@@ -10,7 +10,7 @@ use cairn_api::block::BlockOp;
 
 use super::Session;
 use super::execute::Pending;
-use crate::limits::{COMMANDS_MAX, PING_TICKS, SILENCE_TICKS_MAX};
+use crate::limits::{COMMANDS_MAX, PING_TICKS, PROBE_TICKS, SILENCE_TICKS_MAX};
 use crate::scsi::{Outcome, Sense};
 use crate::wire::{FINAL, Header, at, opcode};
 
@@ -37,7 +37,7 @@ impl Session {
         let barriers = self
             .pending
             .values()
-            .filter(|(pending, _)| matches!(pending, Pending::Barrier(..)));
+            .filter(|own| matches!(own.purpose, Pending::Barrier(..)));
         if barriers.count() >= COMMANDS_MAX as usize {
             return self.answer(request, Response::Rejected);
         }
@@ -73,14 +73,17 @@ impl Session {
 
     fn forget_tasks(&mut self) {
         self.tasks.clear();
-        (self.task_bytes, self.ordered_tasks) = (0, 0);
+        (self.solicited_bytes, self.ordered_tasks) = (0, 0);
     }
 
     /// The writes before a request have ended.
     pub(super) fn managed(&mut self, request: &Header, response: Response) {
         self.answer(request, response);
         if request.flags() & 0x7f == TARGET_COLD_RESET {
-            self.unit.change(|state| state.members.clear());
+            self.unit.change(|state| {
+                state.members.clear();
+                state.barrier();
+            });
         }
     }
 
@@ -124,9 +127,15 @@ impl Session {
     }
 
     fn tick(&mut self) {
+        self.lease.tick(self.ticks, &self.writer);
         // While operations are in flight, backpressure may keep the initiator from being heard.
         if !self.pending.is_empty() {
             self.stalled_ticks += 1;
+            // A write may wait for space for a minute. Closing all sessions would not end that, and would interrupt the other hosts.
+            let is_probing: bool = self.pending.values().any(|own| matches!(own.purpose, Pending::Probe));
+            if self.stalled_ticks >= PROBE_TICKS && !is_probing {
+                self.submit(BlockOp::Read { offset: 0, length: 512 }, Pending::Probe);
+            }
             return;
         }
         self.silent_ticks += 1;

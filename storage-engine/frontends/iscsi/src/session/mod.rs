@@ -3,6 +3,9 @@
 //! A command becomes a [`Task`]. Its data arrives through [`data_out`], its steps wait in a queue until [`execute`] runs them, and
 //! [`respond`] sends its data and status.
 //!
+//! No command inside the window is refused. Memory is bounded by making them wait: writes for their R2T, and reads until earlier data
+//! has been sent.
+//!
 //! A lost attachment is never an I/O error: the session closes, and the initiator repeats its commands after the next login.
 
 mod data_out;
@@ -18,14 +21,14 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, FrontendSession, Tag, Want};
 use cairn_api::iscsi::Export;
 
-use crate::limits::{COMMANDS_MAX, SEGMENT_BYTES_MAX, SESSION_BYTES_MAX, TRANSFER_BYTES_MAX};
+use crate::limits::{COMMANDS_MAX, SEGMENT_BYTES_MAX};
 use crate::login::Housekeeping;
 use crate::scsi::reservations::Nexus;
 use crate::scsi::{self, Class, Outcome, Request, Sense, Step};
-use crate::wire::{Header, Pdu, Reader, Writer, at, opcode};
+use crate::wire::{Header, Pdu, Reader, Writer, opcode};
 use crate::{Established, ListedTarget, Unit};
 use data_out::DataOut;
-use execute::Pending;
+use execute::InFlight;
 use lease::Lease;
 
 /// Flags of a command.
@@ -57,11 +60,6 @@ impl Task {
     const fn is_ordered(&self) -> bool {
         self.command.flags() & 7 == ORDERED
     }
-
-    /// What it counts against [`SESSION_BYTES_MAX`].
-    fn bytes(&self) -> usize {
-        self.command.get(at::EXPECTED_LENGTH).min(TRANSFER_BYTES_MAX) as usize
-    }
 }
 
 /// See the module.
@@ -78,14 +76,16 @@ pub struct Session {
     housekeeping: Housekeeping,
     /// By the initiator's tag.
     tasks: BTreeMap<u32, Task>,
-    task_bytes: usize,
+    /// Those that wait for their turn to be asked for data, the oldest first.
+    unsolicited: VecDeque<TaskId>,
+    /// What the others count against [`crate::limits::SOLICITED_BYTES_MAX`].
+    solicited_bytes: usize,
     ordered_tasks: usize,
     /// Numbers tasks and operations.
     serial_last: u64,
     queue: VecDeque<(TaskId, Step)>,
     requests: Vec<(Tag, BlockOp)>,
-    /// Each with the bytes that it transfers.
-    pending: BTreeMap<Tag, (Pending, u64)>,
+    pending: BTreeMap<Tag, InFlight>,
     pending_bytes: u64,
     lease: Lease,
     /// The unit's version and ticks, when it was last looked at.
@@ -104,6 +104,7 @@ impl Session {
         let number: u64 = unit.join(login, nexus)?;
         let export: Arc<Export> = Arc::clone(&unit.state().export);
         let ticks: u64 = unit.state().ticks;
+        let writer: Writer = login.writer();
         let own: ListedTarget = ListedTarget {
             name: export.target.clone(),
             portals: export
@@ -120,10 +121,12 @@ impl Session {
             export,
             size_bytes,
             reader: Reader::new(login.digests, SEGMENT_BYTES_MAX),
-            writer: login.writer(),
+            lease: Lease::new(ticks, &writer),
+            writer,
             housekeeping: Housekeeping::new(login, vec![own]),
             tasks: BTreeMap::new(),
-            task_bytes: 0,
+            unsolicited: VecDeque::new(),
+            solicited_bytes: 0,
             ordered_tasks: 0,
             serial_last: 0,
             queue: VecDeque::new(),
@@ -132,7 +135,6 @@ impl Session {
             version: 0,
             ticks,
             pending_bytes: 0,
-            lease: Lease::new(ticks),
             silent_ticks: 0,
             stalled_ticks: 0,
             is_closed: false,
@@ -147,11 +149,12 @@ impl Session {
                 reason,
                 "an iSCSI session ends"
             );
+            let was_writing: bool = self.pending.values().any(|own| own.may_write);
             self.tasks.clear();
             self.queue.clear();
             self.requests.clear();
             self.pending.clear();
-            self.unit.leave(self.number);
+            self.unit.leave(self.number, was_writing);
         }
     }
 
@@ -166,6 +169,7 @@ impl Session {
     }
 
     fn dispatch(&mut self, pdu: Pdu) -> Result<(), &'static str> {
+        self.lease.heard(&pdu.header, &self.writer);
         match pdu.header.opcode() {
             opcode::DATA_OUT => self.data_out(pdu),
             ..=opcode::LOGOUT_REQUEST if !self.writer.admit(&pdu.header) => Ok(()),
@@ -174,10 +178,7 @@ impl Session {
                 self.manage(&pdu.header);
                 Ok(())
             }
-            other => {
-                if other == opcode::NOP_OUT {
-                    self.lease.echoed(&pdu.header);
-                }
+            _ => {
                 self.writer.open_window(self.tasks.len());
                 let goes_on: bool = self.housekeeping.receive(&pdu, &mut self.writer);
                 goes_on.then_some(()).ok_or("the initiator logged out")
@@ -202,7 +203,7 @@ impl Session {
             steps: 0,
             outcome: Outcome::Good(Vec::new()),
         };
-        if self.tasks.len() >= COMMANDS_MAX as usize || self.task_bytes + task.bytes() > SESSION_BYTES_MAX {
+        if self.tasks.len() >= COMMANDS_MAX as usize {
             task.outcome = Outcome::TaskSetFull;
             self.respond(task);
             return Ok(());
@@ -234,7 +235,13 @@ impl Session {
             }
             Err(sense) => task.outcome = sense.into(),
         }
-        self.task_bytes += task.bytes();
+        if task.data.missing() as usize > data.len() {
+            // Aborted tasks must not pile up here.
+            let tasks: &BTreeMap<u32, Task> = &self.tasks;
+            self.unsolicited
+                .retain(|own| tasks.get(&own.tag).is_some_and(|task| task.serial == own.serial));
+            self.unsolicited.push_back(id);
+        }
         self.ordered_tasks += usize::from(task.is_ordered());
         self.tasks.insert(id.tag, task);
         self.absorb(id, header.flags(), data)
@@ -252,7 +259,7 @@ impl Session {
 
     fn remove(&mut self, tag: u32) -> Option<Task> {
         let task: Task = self.tasks.remove(&tag)?;
-        self.task_bytes -= task.bytes();
+        self.solicited_bytes -= task.data.solicited_bytes;
         self.ordered_tasks -= usize::from(task.is_ordered());
         Some(task)
     }
@@ -293,7 +300,10 @@ impl FrontendSession for Session {
 
     fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>) {
         self.follow_unit();
+        // Before a ping is considered, and after tasks have ended.
+        self.solicit();
         self.run_queue();
+        self.solicit();
         requests.append(&mut self.requests);
     }
 
@@ -308,13 +318,17 @@ impl FrontendSession for Session {
 
     fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>) {
         self.stalled_ticks = 0;
-        if let Some((pending, bytes)) = self.pending.remove(&tag) {
-            self.pending_bytes -= bytes;
-            self.completed(pending, result);
+        if let Some(own) = self.pending.remove(&tag) {
+            self.pending_bytes -= own.bytes;
+            self.completed(own.purpose, result);
         }
     }
 
     fn take_output(&mut self, output: &mut Vec<Bytes>) {
+        // Much data is taken only once the initiator has read what came before. It is not listened to meanwhile.
+        if self.writer.unsent_bytes() >= SEGMENT_BYTES_MAX as usize {
+            self.silent_ticks = 0;
+        }
         self.writer.take(output);
     }
 

@@ -16,6 +16,8 @@ pub struct Writer {
     window: u32,
     small: BytesMut,
     output: Vec<Bytes>,
+    /// The data segments in `output`.
+    unsent_bytes: usize,
 }
 
 impl Writer {
@@ -32,6 +34,10 @@ impl Writer {
 
     pub(crate) const fn stat_sn(&self) -> u32 {
         self.stat_sn
+    }
+
+    pub(crate) const fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
     }
 
     /// Counts a request. False if it is outside the command window, and must be ignored.
@@ -87,6 +93,7 @@ impl Writer {
         }
         self.output.push(self.small.split().freeze());
         self.output.extend_from_slice(data);
+        self.unsent_bytes += length;
         self.small.put_bytes(0, length.wrapping_neg() % 4);
         if self.digests.data {
             let digest: u32 = data.iter().fold(0, |digest, piece| crc32c_append(digest, piece));
@@ -97,6 +104,7 @@ impl Writer {
     /// Moves the bytes to send into `output`.
     pub fn take(&mut self, output: &mut Vec<Bytes>) {
         output.append(&mut self.output);
+        self.unsent_bytes = 0;
         if !self.small.is_empty() {
             output.push(self.small.split().freeze());
         }

@@ -3,6 +3,7 @@
 
 mod arbitrary;
 mod initiator;
+mod load;
 mod login;
 mod ordering;
 mod properties;
