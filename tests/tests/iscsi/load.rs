@@ -17,8 +17,12 @@ fn logins(cluster: &Cluster) -> usize {
 fn a_full_queue_needs_one_login_and_meets_no_refusal() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
         let url: String = cluster.engines[0].iscsi_url("", &export(cluster, "disk", &[])?);
-        // The writes take longer than a lease.
-        for (bandwidth, load) in [("16MiB", "-w -d 128 -s 1M -c 160"), ("1GiB", "-d 128 -s 4M -c 160")] {
+        // The writes take longer than a lease, and the slow reads longer than QEMU waits for the answer to its ping.
+        for (bandwidth, load) in [
+            ("16MiB", "-w -d 128 -s 1M -c 160"),
+            ("5MiB", "-d 128 -s 1M -c 140"),
+            ("1GiB", "-d 128 -s 4M -c 160"),
+        ] {
             cluster.json(&["volume", "limit", "disk", "--bandwidth", bandwidth])?;
             let before: usize = logins(cluster);
             let bench: Tool = Tool::new("qemu-img").args(["bench", "-f", "raw", "-t", "none"]);

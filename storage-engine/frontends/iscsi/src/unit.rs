@@ -53,6 +53,8 @@ pub(crate) struct State {
     pub(crate) reservations: Reservations,
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) ticks: u64,
+    /// The tick by which any session last had a reply from the volume.
+    pub(crate) replied_at: u64,
     member_last: u64,
     is_retired: bool,
 }
@@ -112,6 +114,7 @@ impl Unit {
             reservations: Reservations::Unknown,
             members: BTreeMap::new(),
             ticks: 0,
+            replied_at: 0,
             member_last: 0,
             is_retired: false,
         };
@@ -177,16 +180,13 @@ impl Unit {
         });
     }
 
-    /// [`crate::limits::TICK`] has passed. Returns the ticks for which the volume has left a session without any reply.
+    /// [`crate::limits::TICK`] has passed. Returns the ticks for which a session has waited, while the volume has answered none. Under a QoS
+    /// limit, one session may wait behind the others for long.
     pub fn tick(&self) -> u64 {
         self.change(|state| {
             state.ticks += 1;
-            state
-                .members
-                .values()
-                .map(|member| member.stalled_ticks)
-                .max()
-                .unwrap_or(0)
+            let longest: Option<u64> = state.members.values().map(|member| member.stalled_ticks).max();
+            longest.unwrap_or(0).min(state.ticks - state.replied_at)
         })
     }
 

@@ -13,8 +13,9 @@ use crate::scsi::{Class, Outcome, Sense, Step, Then, bytes_of};
 use crate::unit::{Reservations, State};
 use crate::wire::Header;
 
-/// A queue that was blocked does not go to the volume all at once.
-const PENDING_BYTES_MAX: u64 = 16 << 20;
+/// With one more operation, this stays below the 16 MiB at which a disk's thread stops reading a connection. An initiator gives up on a
+/// target that does not hear its pings.
+const PENDING_BYTES_MAX: u64 = 7 << 20;
 
 /// What an operation in flight is for.
 pub(super) enum Pending {

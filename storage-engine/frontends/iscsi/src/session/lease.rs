@@ -6,9 +6,11 @@
 //!
 //! | the target has sent | the answer |
 //! |---|---|
-//! | a status | a later `ExpStatSN`, in any PDU |
+//! | a status, and one after it | an `ExpStatSN` beyond both, in any PDU |
 //! | an R2T | its data |
 //! | a ping | its echo |
+//!
+//! One status is not enough: libiscsi takes the number in an R2T for that of a status, and so acknowledges one that is yet to be sent.
 //!
 //! So a steady writer is never pinged. Without a lease, writes wait, and a ping goes out once no more data is expected. It is the last
 //! resort, because libiscsi before 1.20 drops a connection on which it has to echo while it has data to send.
@@ -52,7 +54,7 @@ impl Lease {
     pub(super) fn heard(&mut self, header: &Header, writer: &Writer) {
         // Numbers wrap, so they are compared by how many statuses have been sent since.
         let age = |stat_sn: u32| writer.stat_sn().wrapping_sub(stat_sn);
-        let unacknowledged: u32 = age(header.get(at::EXP_STAT_SN));
+        let unacknowledged: u32 = age(header.get(at::EXP_STAT_SN)).saturating_add(1);
         if let Some((time, _)) = self.unsent.iter().rfind(|(_, first)| unacknowledged < age(*first)) {
             self.renew(*time);
         }

@@ -103,6 +103,9 @@ impl Session {
         self.export = Arc::clone(&state.export);
         // Several ticks count as one: a thread that did not run has not listened either.
         let has_ticked: bool = std::mem::replace(&mut self.ticks, state.ticks) != state.ticks;
+        if std::mem::take(&mut self.has_reply) {
+            state.replied_at = state.ticks;
+        }
         let is_aborted: Option<bool> = state.members.get_mut(&self.number).map(|member| {
             member.stalled_ticks = self.stalled_ticks;
             std::mem::take(&mut member.is_aborted)

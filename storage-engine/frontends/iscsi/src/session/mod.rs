@@ -94,6 +94,8 @@ pub struct Session {
     /// Ticks since the initiator was heard, and since the volume was.
     silent_ticks: u64,
     stalled_ticks: u64,
+    /// Whether the volume has replied since the unit was last told.
+    has_reply: bool,
     is_closed: bool,
 }
 
@@ -137,6 +139,7 @@ impl Session {
             pending_bytes: 0,
             silent_ticks: 0,
             stalled_ticks: 0,
+            has_reply: false,
             is_closed: false,
         })
     }
@@ -317,7 +320,7 @@ impl FrontendSession for Session {
     }
 
     fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>) {
-        self.stalled_ticks = 0;
+        (self.stalled_ticks, self.has_reply) = (0, true);
         if let Some(own) = self.pending.remove(&tag) {
             self.pending_bytes -= own.bytes;
             self.completed(own.purpose, result);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, FrontendSession as _, ReadPiece, Tag};
 use cairn_iscsi::Unit;
 use cairn_iscsi::limits::{COMMANDS_MAX, LEASE_TICKS, SOLICITED_BYTES_MAX, UNSENT_BYTES_MAX};
-use cairn_iscsi::wire::{FINAL, Header, Pdu, at, opcode};
+use cairn_iscsi::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
 
 use crate::initiator::{DISK_BYTES, Disk, Initiator, READS, WRITES, unit};
 
@@ -59,7 +59,7 @@ fn a_steady_writer_is_never_pinged_and_an_old_acknowledgement_renews_nothing() {
     initiator.command(1, WRITES, &WRITE, 512, &[1; 512]);
     let mut status: Pdu = initiator.settle(&mut disk).remove(0);
     for _ in 0..20 {
-        assert_eq!(pass(&unit, &mut initiator, LEASE_TICKS - 1), []);
+        assert_eq!(pass(&unit, &mut initiator, LEASE_TICKS / 2 - 1), []);
         write_acknowledging(&mut initiator, &status);
         let mut sent: Vec<Pdu> = initiator.settle(&mut disk);
         assert_eq!(opcodes(&sent), [opcode::RESPONSE]);
@@ -68,6 +68,22 @@ fn a_steady_writer_is_never_pinged_and_an_old_acknowledgement_renews_nothing() {
     pass(&unit, &mut initiator, LEASE_TICKS);
     write_acknowledging(&mut initiator, &status);
     assert_eq!(opcodes(&initiator.settle(&mut disk)), [opcode::NOP_IN]);
+}
+
+#[test]
+fn a_delayed_stream_that_acknowledges_one_status_too_many_renews_nothing() {
+    let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
+    let mut initiator: Initiator = ready(&unit, "a", &mut disk);
+    initiator.command(1, WRITES, &WRITE, 512, &[]);
+    let r2t: Header = initiator.output()[0].header;
+    pass(&unit, &mut initiator, 4 * LEASE_TICKS);
+    answer(&mut initiator, &r2t);
+    for tag in 2..5 {
+        let ping: Header = Header::new(opcode::NOP_OUT | 0x40, FINAL, tag).with(at::TRANSFER_TAG, NO_TAG);
+        initiator.send(ping.with(at::EXP_STAT_SN, r2t.get(at::STAT_SN).wrapping_add(1)), &[]);
+    }
+    initiator.settle(&mut disk);
+    assert_eq!(disk.0[0], 0);
 }
 
 #[test]
@@ -183,5 +199,18 @@ fn a_waiting_write_is_no_stall_while_the_volume_can_be_read() {
             (longest >= LEASE_TICKS, writer.requests.len()),
             (is_stalled, is_stalled.into())
         );
+    }
+}
+
+#[test]
+fn a_session_that_waits_behind_another_is_no_stall() {
+    let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
+    let [mut waiting, mut served]: [Initiator; 2] = ["a", "b"].map(|name| ready(&unit, name, &mut disk));
+    waiting.command(1, READS, &READ, 512, &[]);
+    for _ in 0..100 {
+        served.command(1, READS, &READ, 512, &[]);
+        served.settle(&mut disk);
+        waiting.output();
+        assert!(unit.tick() < LEASE_TICKS);
     }
 }
