@@ -61,9 +61,17 @@ pub(crate) struct State {
 
 impl State {
     /// Later commands wait for all writes in flight. A table that is in transit has that effect already.
-    pub(crate) fn barrier(&mut self) {
+    fn barrier(&mut self) {
         if matches!(self.reservations, Reservations::Known(_)) {
             self.reservations = Reservations::Unknown;
+        }
+    }
+
+    /// Closes these sessions. They notice that later, so their writes in flight are not known.
+    pub(crate) fn expel(&mut self, is_meant: impl Fn(&Member) -> bool) {
+        if self.members.values().any(&is_meant) {
+            self.members.retain(|_, member| !is_meant(member));
+            self.barrier();
         }
     }
 
@@ -147,9 +155,7 @@ impl Unit {
     /// Adds a session. It replaces an earlier one of the same nexus (session reinstatement).
     pub(crate) fn join(&self, login: &Established, nexus: Nexus) -> Option<u64> {
         self.change(|state| {
-            if state.members.extract_if(.., |_, member| member.nexus == nexus).count() > 0 {
-                state.barrier();
-            }
+            state.expel(|member| member.nexus == nexus);
             if state.is_retired || state.members.len() >= SESSIONS_MAX {
                 return None;
             }
@@ -195,15 +201,7 @@ impl Unit {
         if *self.state().export != *export {
             self.change(|state| {
                 state.export = Arc::new(export.clone());
-                if state
-                    .members
-                    .extract_if(.., |_, member| !export.admits(&member.initiator))
-                    .count()
-                    > 0
-                {
-                    // Such an initiator may be admitted again before its former session has noticed.
-                    state.barrier();
-                }
+                state.expel(|member| !export.admits(&member.initiator));
             });
         }
     }

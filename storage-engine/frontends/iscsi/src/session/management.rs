@@ -80,10 +80,7 @@ impl Session {
     pub(super) fn managed(&mut self, request: &Header, response: Response) {
         self.answer(request, response);
         if request.flags() & 0x7f == TARGET_COLD_RESET {
-            self.unit.change(|state| {
-                state.members.clear();
-                state.barrier();
-            });
+            self.unit.change(|state| state.expel(|_| true));
         }
     }
 
