@@ -31,11 +31,18 @@ impl Granted {
             .list(&ListParams::default())
             .await?
             .items;
-        let namespace: Namespace = Api::all(client.clone()).get(&to).await?;
-        let uid: String = namespace.uid().unwrap_or_default();
+        let (mut uid, mut condition): (String, String) = Default::default();
+        if grants
+            .iter()
+            .any(|grant| grant.spec.uids.is_some() && grant.spec.to.contains(&to))
+        {
+            let namespace: Namespace = Api::all(client.clone()).get(&to).await?;
+            uid = namespace.uid().unwrap_or_default();
+            condition = format!(" and {uid} in spec.uids");
+        }
         match Self::of(grants, &to, &uid) {
             Self(Some(none)) if none.is_empty() => refuse(format!(
-                "namespace {from} has no VolumeGrant with {to} in spec.to, and with {uid} in spec.uids if that is set"
+                "namespace {from} has no VolumeGrant with {to} in spec.to{condition}"
             )),
             granted => Ok(granted),
         }
