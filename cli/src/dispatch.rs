@@ -145,7 +145,10 @@ async fn run_volume(context: &Context, global: &GlobalArgs, command: &VolumeComm
         VolumeCommand::Export(args) if args.iscsi => iscsi::export(context, args).await,
         VolumeCommand::Unexport(args) => iscsi::unexport(context, &args.name).await,
         VolumeCommand::Export(args) => volume::export(context, &args.name).await,
-        VolumeCommand::Detach(args) => volume::detach(context, args).await,
+        VolumeCommand::Detach(args) => match &args.mount {
+            Some(node) => crate::commands::mount::fence(context, args, node).await,
+            None => volume::detach(context, args).await,
+        },
         VolumeCommand::Attach(args) => attach::attach(context, args).await,
         VolumeCommand::Rewrap(args) => key::rewrap(context, args).await,
     }

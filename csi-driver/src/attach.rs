@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cairn_api::client::FILE_SERVER_PREFIX;
 use cairn_api::control as api;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -95,6 +96,7 @@ impl Claim {
             generation,
             instead_of,
             force: false,
+            admits_mounts: self.client.starts_with(FILE_SERVER_PREFIX),
         };
         let is_shared: bool = self.is_shared;
         let given = self

@@ -407,6 +407,9 @@ pub struct DetachArgs {
     /// Detach and fence only this named client, even if it is alive
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub client: Option<String>,
+    /// Fence only this node's NFS mount of a shared filesystem; the other nodes see a failover of the file server
+    #[arg(long, value_name = "NODE", conflicts_with = "client")]
+    pub mount: Option<String>,
     /// Detach even if the attached node is alive; its writes then fail
     #[arg(long)]
     pub force: bool,

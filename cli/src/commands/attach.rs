@@ -22,6 +22,7 @@ pub(crate) async fn attach(context: &Context, args: &AttachArgs) -> Result<(), C
             .unwrap_or(now.max(args.instead_of.unwrap_or(0).saturating_add(1))),
         instead_of: args.instead_of.unwrap_or(0),
         force: args.force,
+        admits_mounts: false,
     };
     let attached = context
         .engines

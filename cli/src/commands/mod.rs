@@ -13,6 +13,7 @@ pub(crate) mod init;
 pub(crate) mod iscsi;
 pub(crate) mod key;
 pub(crate) mod manual;
+pub(crate) mod mount;
 pub(crate) mod moves;
 pub(crate) mod node;
 pub(crate) mod replace;

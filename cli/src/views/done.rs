@@ -84,6 +84,24 @@ impl View for DetachedView {
     }
 }
 
+/// A node's mount of a shared filesystem was fenced.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct FencedMountView {
+    /// The volume.
+    pub name: String,
+    /// The node.
+    pub node: String,
+}
+
+impl View for FencedMountView {
+    fn table(&self) -> String {
+        format!(
+            "Fenced the mount of volume {} on {}: its pods there can change no file, and can be deleted.",
+            self.name, self.node
+        )
+    }
+}
+
 /// A volume was given to a client.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub struct AttachedView {

@@ -56,7 +56,7 @@ pub use diff::{ChangedExtentView, SnapshotDiffView};
 pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
 pub use disk_health::{DiskHealthView, NvmeView};
 pub use disk_removal::DiskRemovalView;
-pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};
+pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, FencedMountView, RemovedView};
 pub use explanation::{ExplanationView, FindingView, WhatIfView};
 pub use export::{ExportListView, ExportView};
 pub use iscsi::IscsiView;

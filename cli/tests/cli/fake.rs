@@ -652,6 +652,14 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn fence_mount(&self, _: Request<FenceMountRequest>) -> Answer<FenceMountReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn admit_mount(&self, _: Request<AdmitMountRequest>) -> Answer<AdmitMountReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn admit_reverts(&self, _: Request<AdmitRevertsRequest>) -> Answer<AdmitRevertsReply> {
         Err(Status::unimplemented(""))
     }

@@ -24,6 +24,11 @@ impl Volume {
     pub fn is_attached_to(&self, name: &str) -> bool {
         self.attached().iter().any(|own| own == name)
     }
+
+    /// The last fence of this node's mount of it as a shared filesystem.
+    pub fn fence_of(&self, node: &str) -> Option<&MountFence> {
+        self.mount_fences.iter().find(|fence| fence.node == node)
+    }
 }
 
 impl Disk {

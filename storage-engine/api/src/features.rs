@@ -49,6 +49,8 @@ pub enum Feature {
     GroupUndo,
     /// Quotas that allow only some pools.
     AllowedPools,
+    /// The call `FenceMount`.
+    MountFences,
 }
 
 impl Feature {
@@ -71,7 +73,7 @@ impl Feature {
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
-            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
+            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools | Self::MountFences => 12,
         }
     }
 }

@@ -4,6 +4,8 @@ use cairn_api::client::ClientId;
 use cairn_api::iscsi::Export;
 use cairn_core::event::{AttachmentChange, Writer};
 
+use crate::wire::MountFence;
+
 /// A client of a shared volume, or the engine that serves an iSCSI export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sharer {
@@ -36,6 +38,8 @@ pub struct Sharing {
     pub writer_returns: bool,
     /// The iSCSI export. While there is one, the writer is an engine and there is no second client.
     pub iscsi: Option<Box<Export>>,
+    /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first (RFC 0010).
+    pub fences: Vec<MountFence>,
 }
 
 impl Sharing {
@@ -49,6 +53,7 @@ impl Sharing {
         if self.is_active() {
             *self = Self {
                 term: self.term + 1,
+                fences: std::mem::take(&mut self.fences),
                 ..Self::default()
             };
         }
@@ -62,6 +67,11 @@ impl Sharing {
     /// The attached client that gateways know by this id.
     pub fn client(&self, id: ClientId) -> Option<&Sharer> {
         self.clients().find(|client| client.id() == Some(id))
+    }
+
+    /// The last fence of this node's mount.
+    pub fn fence_of(&self, node: &str) -> Option<&MountFence> {
+        self.fences.iter().find(|fence| fence.node == node)
     }
 
     /// What gateways are told.
@@ -121,4 +131,6 @@ pub enum SharingChange {
         /// The term that it is to end.
         term: u64,
     },
+    /// Advances a node's fence to this generation and stage, unless it is further already. Since version 12 of the rules.
+    Mount(MountFence),
 }

@@ -1163,6 +1163,20 @@ pub struct Volume {
     /// It is scratch space, which the bin purges first.
     #[prost(bool, tag = "109")]
     pub temporary: bool,
+    /// The nodes whose mount of this shared filesystem was ever fenced.
+    #[prost(message, repeated, tag = "110")]
+    pub mount_fences: ::prost::alloc::vec::Vec<MountFence>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MountFence {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The node's mounts of earlier generations are refused. A new mount takes this one; 0 for a node without a fence.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    #[prost(enumeration = "FenceStage", tag = "3")]
+    pub stage: i32,
 }
 /// Requests all volumes, or one page in name order.
 #[derive(serde::Serialize)]
@@ -1306,6 +1320,38 @@ pub struct AttachVolumeRequest {
     /// Takes the volume even from another live client. Ignored if `instead_of` is set.
     #[prost(bool, tag = "5")]
     pub force: bool,
+    /// The client is a file server that calls AdmitMount. Other file servers are refused a volume with a mount fence.
+    #[prost(bool, tag = "6")]
+    pub admits_mounts: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FenceMountRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FenceMountReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitMountRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// The node's `MountFence.generation` when it mounted the volume.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitMountReply {
+    /// False if the mount is fenced, which is final.
+    #[prost(bool, tag = "1")]
+    pub admitted: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3421,6 +3467,42 @@ impl VolumeState {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum FenceStage {
+    Unspecified = 0,
+    /// A file server that has admitted an earlier generation may still be attached.
+    Begun = 1,
+    /// The node cannot write.
+    Complete = 2,
+    /// The node has mounted the volume again.
+    Remounted = 3,
+}
+impl FenceStage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FENCE_STAGE_UNSPECIFIED",
+            Self::Begun => "FENCE_STAGE_BEGUN",
+            Self::Complete => "FENCE_STAGE_COMPLETE",
+            Self::Remounted => "FENCE_STAGE_REMOUNTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FENCE_STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "FENCE_STAGE_BEGUN" => Some(Self::Begun),
+            "FENCE_STAGE_COMPLETE" => Some(Self::Complete),
+            "FENCE_STAGE_REMOUNTED" => Some(Self::Remounted),
+            _ => None,
+        }
+    }
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum OpenStage {
     Unspecified = 0,
     Ask = 1,
@@ -4116,6 +4198,58 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ShareVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
+        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
+        /// UNIMPLEMENTED while any engine is of an earlier release.
+        pub async fn fence_mount(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FenceMountRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FenceMountReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/FenceMount",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "FenceMount"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells a file server whether it may serve a mount. The answer holds for as long as that server stays attached.
+        pub async fn admit_mount(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdmitMountRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdmitMountReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/AdmitMount",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "AdmitMount"));
             self.inner.unary(req, path, codec).await
         }
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
@@ -6169,6 +6303,18 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::AttachVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
+        /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
+        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
+        /// UNIMPLEMENTED while any engine is of an earlier release.
+        async fn fence_mount(
+            &self,
+            request: tonic::Request<super::FenceMountRequest>,
+        ) -> std::result::Result<tonic::Response<super::FenceMountReply>, tonic::Status>;
+        /// Tells a file server whether it may serve a mount. The answer holds for as long as that server stays attached.
+        async fn admit_mount(
+            &self,
+            request: tonic::Request<super::AdmitMountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AdmitMountReply>, tonic::Status>;
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
         /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         async fn export_volume(
@@ -7507,6 +7653,96 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ShareVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/FenceMount" => {
+                    #[allow(non_camel_case_types)]
+                    struct FenceMountSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::FenceMountRequest>
+                    for FenceMountSvc<T> {
+                        type Response = super::FenceMountReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FenceMountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::fence_mount(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FenceMountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/AdmitMount" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdmitMountSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AdmitMountRequest>
+                    for AdmitMountSvc<T> {
+                        type Response = super::AdmitMountReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdmitMountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::admit_mount(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdmitMountSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -49,13 +49,14 @@ fn export_from_wire(export: wire::IscsiExport) -> Result<Box<Export>, CodecError
 }
 
 pub(super) fn to_wire(sharing: Sharing) -> Option<wire::Sharing> {
-    (sharing.term > 0).then(|| wire::Sharing {
+    (sharing != Sharing::default()).then(|| wire::Sharing {
         term: sharing.term,
         writer: sharing.writer.map(sharer_to_wire),
         other: sharing.other.map(sharer_to_wire),
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(|export| export_to_wire(*export)),
+        fences: sharing.fences,
     })
 }
 
@@ -67,6 +68,7 @@ pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(export_from_wire).transpose()?,
+        fences: sharing.fences,
     })
 }
 
@@ -78,6 +80,7 @@ pub(super) fn command_to_wire(group: GroupId, change: SharingChange) -> wire::Sh
         SharingChange::Export(Some(export)) => (Kind::Export(export_to_wire(*export)), None),
         SharingChange::Export(None) => (Kind::Unexport(true), None),
         SharingChange::Serve { engine, term } => (Kind::ServeAfterTerm(term), Some(engine)),
+        SharingChange::Mount(fence) => (Kind::Mount(fence), None),
     };
     wire::Share {
         group: group.get(),
@@ -98,6 +101,7 @@ pub(super) fn command_from_wire(message: wire::Share) -> Result<Command, CodecEr
         Kind::Export(export) => SharingChange::Export(Some(export_from_wire(export)?)),
         Kind::Unexport(_) => SharingChange::Export(None),
         Kind::ServeAfterTerm(term) => SharingChange::Serve { engine: client?, term },
+        Kind::Mount(fence) => SharingChange::Mount(fence),
     };
     Ok(Command::Share(GroupId(message.group), change))
 }

@@ -1,5 +1,6 @@
-//! Shared attachments and iSCSI exports.
+//! Shared attachments, iSCSI exports, and the fences of shared filesystems.
 
+use cairn_api::client::ClientId;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Export, NAME_BYTES_MAX};
 
@@ -8,8 +9,11 @@ use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::commands::settings::living;
 use crate::records::VolumeRecord;
 use crate::sharing::{Sharer, Sharing, SharingChange};
+use crate::wire::MountFence;
 
 const INITIATORS_MAX: usize = 64;
+/// A volume with more fences forgets those of nodes that have left the cluster, the oldest first.
+const FENCES_MAX: usize = 64;
 
 /// Decides on [`crate::Command::Share`].
 pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChange) -> Decision {
@@ -22,6 +26,7 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
         .map_or(0, |cluster| cluster.next_replica.get());
     let next_term: u64 = floor.max(sharing.term + 1);
     match (change, &known.sharing.iscsi) {
+        (SharingChange::Mount(fence), _) => advance(catalogue, &mut sharing, fence)?,
         (SharingChange::Attach { client, instead_of }, None) => {
             attach(&mut sharing, name, client, *instead_of)?;
         }
@@ -56,6 +61,23 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
         })
     });
     Ok((Outcome::Volume(group), Vec::from_iter(change)))
+}
+
+/// A fence only moves forward, so a request that is late or repeated changes nothing.
+fn advance(catalogue: &Catalogue, sharing: &mut Sharing, fence: &MountFence) -> Result<(), Refusal> {
+    ClientId::new(&fence.node, fence.generation).map_err(|error| Refusal::Precondition(error.to_string()))?;
+    let progress = |own: &MountFence| -> (u64, i32) { (own.generation, own.stage) };
+    if sharing.fence_of(&fence.node).map(progress) >= Some(progress(fence)) {
+        return Ok(());
+    }
+    let fences: &mut Vec<MountFence> = &mut sharing.fences;
+    fences.retain(|own| own.node != fence.node);
+    let has_left = |own: &MountFence| catalogue.node_by_name(&own.node).is_none();
+    if let Some(oldest) = fences.iter().position(has_left).filter(|_| fences.len() >= FENCES_MAX) {
+        fences.remove(oldest);
+    }
+    fences.push(fence.clone());
+    Ok(())
 }
 
 fn not_attached(volume: &str, client: &str, generation: u64) -> Refusal {

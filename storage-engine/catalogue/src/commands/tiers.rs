@@ -99,10 +99,15 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         },
         ..old.policy.clone()
     };
-    let (outcome, created) = terms::create(
+    let (outcome, mut created) = terms::create(
         volumes::create(&after, asked, &places, sleep.encryption.as_ref(), Some(&source)),
         &policy,
     )?;
+    for change in &mut created {
+        if let Change::Volume(volume) = change {
+            volume.sharing.fences.clone_from(&old.sharing.fences);
+        }
+    }
     changes.extend(created);
     Ok((outcome, changes))
 }

@@ -5,7 +5,7 @@ use cairn_api::iscsi::{Credential, Export, Portal};
 use proptest::prelude::*;
 
 use crate::samples::{add_volume, run, sample};
-use crate::{Catalogue, Command, Sharer, Sharing, SharingChange, codec};
+use crate::{Catalogue, Command, FenceStage, MountFence, Sharer, Sharing, SharingChange, codec};
 
 fn export(initiator: &str, secret: &str, mutual: &str) -> SharingChange {
     let credential = |secret: &str| {
@@ -28,8 +28,16 @@ fn export(initiator: &str, secret: &str, mutual: &str) -> SharingChange {
     })))
 }
 
+fn mount(node: &str, generation: u64, stage: FenceStage) -> SharingChange {
+    SharingChange::Mount(MountFence {
+        node: node.to_owned(),
+        generation,
+        stage: stage.into(),
+    })
+}
+
 fn change() -> impl Strategy<Value = SharingChange> {
-    (0..12, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
+    (0..15, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
         let client: Sharer = Sharer { name, generation };
         match kind {
             0..4 => SharingChange::Attach {
@@ -40,6 +48,9 @@ fn change() -> impl Strategy<Value = SharingChange> {
             7 => SharingChange::Detach((term > 2).then_some(client)),
             8 => export("eui.01", "twelve bytes", "twelve others"),
             9 => SharingChange::Serve { engine: client, term },
+            10 => mount(&client.name, generation, FenceStage::Begun),
+            11 => mount(&client.name, generation, FenceStage::Complete),
+            12 => mount(&client.name, generation, FenceStage::Remounted),
             _ => SharingChange::Export(None),
         }
     })
@@ -59,11 +70,35 @@ proptest! {
             prop_assert_eq!(&catalogue.volumes[&group].sharing, &after);
             prop_assert!(after.term >= before.term + u64::from(after.writer != before.writer));
             prop_assert!(after.other.is_none() || (after.writer.is_some() && after.iscsi.is_none()));
+            for earlier in &before.fences {
+                let later: Option<(u64, i32)> = after.fence_of(&earlier.node).map(|own| (own.generation, own.stage));
+                prop_assert!(later >= Some((earlier.generation, earlier.stage)));
+            }
             if matches!(change, SharingChange::TakeOver(_)) && after.writer != before.writer {
                 prop_assert!(before.has_successor && after.has_successor == before.writer_returns && after.writer == before.other);
             }
         }
     }
+}
+
+#[test]
+fn fences_of_members_outlast_any_number_of_former_nodes_and_the_end_of_an_export() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "files", 4096, &[1, 2, 3]);
+    let nodes = ["n1".to_owned()]
+        .into_iter()
+        .chain((0..200).map(|number| format!("spot-{number}")));
+    let fences = nodes.map(|node| mount(&node, 1, FenceStage::Complete));
+    for change in fences.chain([export("eui.01", "twelve bytes", "twelve others")]) {
+        run(&mut catalogue, &Command::Share(group, change)).unwrap();
+    }
+    let mut sharing: Sharing = catalogue.volumes[&group].sharing.clone();
+    sharing.end();
+    assert_eq!(sharing.fences.len(), 64);
+    assert_eq!(
+        ["n1", "spot-0", "spot-199"].map(|node| sharing.fence_of(node).is_some()),
+        [true, false, true]
+    );
 }
 
 #[test]

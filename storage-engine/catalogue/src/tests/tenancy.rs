@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use crate::samples::{commands, disk, node, run, sample};
 use crate::{
-    Catalogue, Command, Counter, Quota, Reading, Refusal, Sample, Sleep, SnapshotPhase, TenancyCommand, Terms,
-    UsageRow, VolumePolicy, codec, tiering,
+    Catalogue, Command, Counter, FenceStage, MountFence, Quota, Reading, Refusal, Sample, SharingChange, Sleep,
+    SnapshotPhase, TenancyCommand, Terms, UsageRow, VolumePolicy, codec, tiering,
 };
 
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
@@ -172,6 +172,16 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
     let mut catalogue: Catalogue = shop(&[("volumes", 1), ("capacity/cold", 0)]);
     let name: String = tiering::backup_name(&catalogue, &catalogue.volumes[&FIRST], 7);
     assert_eq!(tiering::parse_backup_name(&catalogue, &name), Some((FIRST, 7)));
+    let fence: MountFence = MountFence {
+        node: "n1".to_owned(),
+        generation: 1,
+        stage: FenceStage::Complete.into(),
+    };
+    run(
+        &mut catalogue,
+        &Command::Share(FIRST, SharingChange::Mount(fence.clone())),
+    )
+    .unwrap();
     let sleep = |attempt: u64| {
         TenancyCommand::Sleep(
             FIRST,
@@ -207,6 +217,7 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
         );
     }
     assert!(catalogue.volume_by_name("first").unwrap().policy.tier.is_asleep);
+    assert_eq!(catalogue.volume_by_name("first").unwrap().sharing.fences, [fence]);
     assert_eq!(
         tiering::needed(&catalogue).map(|(_, own)| own).collect::<Vec<&str>>(),
         [&name]

@@ -22,8 +22,9 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 95] = [
+pub(crate) const CALLS: [(&str, Nature); 97] = [
     ("AddDisk", Changes(&[Operator])),
+    ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -42,6 +43,7 @@ pub(crate) const CALLS: [(&str, Nature); 95] = [
     ("EmptyBin", Changes(&[])),
     ("ExplainVolume", Reads),
     ("ExportVolume", Changes(&[Operator])),
+    ("FenceMount", Changes(&[Operator])),
     ("ForwardIscsi", Internal),
     ("FreezeVolume", Internal),
     ("GetActivity", Reads),

@@ -30,6 +30,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
                 .for_each(|chap| chap.secret.clear());
             told::<api::ExportVolumeRequest>(&request.encode_to_vec())
         }
+        "FenceMount" => told::<api::FenceMountRequest>(message),
         "InitCluster" => told::<api::InitClusterRequest>(message),
         "JoinCluster" => told::<api::JoinClusterRequest>(message),
         "LimitVolume" => told::<api::LimitVolumeRequest>(message),

@@ -97,6 +97,7 @@ pub(super) async fn attach(
     if before.is_none() && request.client != STANDBY {
         volume_state::admit(engine, &catalogue, &request.name, Operation::Attach).await?;
         super::sharing::require_unshared(engine, volume).await?;
+        super::mounts::check_server(engine, volume, request).await?;
     }
     let change = before.map_or_else(
         || AttachmentChange::take(client, request.force),

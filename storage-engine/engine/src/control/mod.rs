@@ -22,6 +22,7 @@ mod hung;
 mod inheritance;
 pub(crate) mod iscsi;
 mod lost;
+mod mounts;
 mod moves;
 mod new_volume;
 mod overcommit;
@@ -217,6 +218,18 @@ impl Control for ControlService {
         sharing::check(request.get_ref())?;
         sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         on_leader!(&self.engine, request, share_volume, |engine, request| sharing::share(
+            &engine, request
+        ))
+    }
+
+    async fn fence_mount(&self, request: Request<api::FenceMountRequest>) -> Reply<api::FenceMountReply> {
+        on_leader!(&self.engine, request, fence_mount, |engine, request| mounts::fence(
+            &engine, request
+        ))
+    }
+
+    async fn admit_mount(&self, request: Request<api::AdmitMountRequest>) -> Reply<api::AdmitMountReply> {
+        on_leader!(&self.engine, request, admit_mount, |engine, request| mounts::admit(
             &engine, request
         ))
     }

@@ -186,6 +186,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .as_ref()
             .map(|export| export.target.clone())
             .unwrap_or_default(),
+        mount_fences: volume.sharing.fences.iter().map(recode).collect(),
         strict_spread: volume.policy.is_strict,
         terms: terms_message(volume.policy.terms.clone()),
         warm_pool: volume.policy.tier.warm_pool.clone().unwrap_or_default(),

@@ -322,8 +322,8 @@ impl Site for ClusterSite {
                         name: volume.to_owned(),
                         client: STANDBY.to_owned(),
                         generation: ClientId::standby(token).generation(),
-                        instead_of: 0,
                         force,
+                        ..api::AttachVolumeRequest::default()
                     };
                     client
                         .attach_volume(request)

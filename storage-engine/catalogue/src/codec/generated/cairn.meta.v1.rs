@@ -758,7 +758,7 @@ pub struct Volume {
     /// if it is not the default
     #[prost(message, optional, tag = "90")]
     pub policy: ::core::option::Option<Policy>,
-    /// if it was ever shared or exported
+    /// if it was ever shared or exported, or had a mount fenced
     #[prost(message, optional, tag = "91")]
     pub sharing: ::core::option::Option<Sharing>,
     #[prost(message, optional, tag = "92")]
@@ -778,6 +778,19 @@ pub struct Sharing {
     pub iscsi: ::core::option::Option<IscsiExport>,
     #[prost(bool, tag = "6")]
     pub writer_returns: bool,
+    /// the oldest first
+    #[prost(message, repeated, tag = "7")]
+    pub fences: ::prost::alloc::vec::Vec<MountFence>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MountFence {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// the first that is admitted
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    #[prost(enumeration = "FenceStage", tag = "3")]
+    pub stage: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Sharer {
@@ -823,7 +836,7 @@ pub struct Share {
     pub group: u64,
     #[prost(message, optional, tag = "2")]
     pub client: ::core::option::Option<Sharer>,
-    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub kind: ::core::option::Option<share::Kind>,
 }
 /// Nested message and enum types in `Share`.
@@ -842,6 +855,8 @@ pub mod share {
         Unexport(bool),
         #[prost(uint64, tag = "8")]
         ServeAfterTerm(u64),
+        #[prost(message, tag = "9")]
+        Mount(super::MountFence),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1505,6 +1520,38 @@ pub struct RevertRecord {
     pub kept: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub expires_unix_s: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FenceStage {
+    Unspecified = 0,
+    Begun = 1,
+    Complete = 2,
+    Remounted = 3,
+}
+impl FenceStage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FENCE_STAGE_UNSPECIFIED",
+            Self::Begun => "FENCE_STAGE_BEGUN",
+            Self::Complete => "FENCE_STAGE_COMPLETE",
+            Self::Remounted => "FENCE_STAGE_REMOUNTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FENCE_STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "FENCE_STAGE_BEGUN" => Some(Self::Begun),
+            "FENCE_STAGE_COMPLETE" => Some(Self::Complete),
+            "FENCE_STAGE_REMOUNTED" => Some(Self::Remounted),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
