@@ -23,7 +23,7 @@ jobs:
           - --strict --long kube-e2e
           - --strict --long kube-year
           - --strict --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
-          - --strict --long memory-pressure migrations nfs-failovers
+          - --strict --long memory-pressure migrations nfs-failovers nfs-absence
           - --strict --long sim sim-control-plane sim-aged sim-takeovers
           - --strict --long sim-reverts sim-idle sim-capped mutants
           - --strict --long sim-lost lifecycle lifecycle-mutants

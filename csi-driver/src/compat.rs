@@ -18,6 +18,11 @@ pub(crate) fn after_upgrade(status: Status) -> Status {
     ))
 }
 
+/// Whether an engine does not know `AdmitMount`. No mount is fenced until all do. Until abdf5d7.
+pub(crate) fn lacks_mount_fences(status: &Status) -> bool {
+    is_unsupported(status.code())
+}
+
 /// Gives a volume the settings that engines or a driver of an earlier release have not created it with. Until abdf5d7.
 pub(crate) async fn complete(engines: &Engines, volume: &Volume, spec: &VolumeSpec) -> Result<(), Status> {
     if volume.settings_applied {

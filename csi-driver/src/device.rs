@@ -2,7 +2,7 @@
 //!
 //! **A device is removed only if the engine reports that another client has the volume, if the kernel no longer has it, or on request.** A
 //! lookup returns present, absent or an error. An unresponsive keeper, an unreadable plan or an unreachable engine never means absent,
-//! because a pod may be writing.
+//! because a pod may be writing. Not even a request removes a device that a process has open, unless it is fenced.
 //!
 //! **Every attachment is eventually released.** The kubelet unstages a volume that was or may have been staged, but not after an error that
 //! it considers final ([`kubelet::is_final`]), so such an error must leave nothing behind. If that cleanup fails, or the caller never
@@ -33,7 +33,7 @@ use crate::loops;
 use crate::names;
 use crate::programs;
 use crate::sector::SectorSize;
-use crate::{device_nodes, modules, read_ahead};
+use crate::{device_nodes, modules, openers, read_ahead};
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(90);
@@ -41,6 +41,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(90);
 const START_TIME_MAX: Duration = Duration::from_secs(25);
 /// How long one may take to end.
 const END_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a device may stay open before its removal is refused. udev opens it briefly after each writer.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(20);
 /// What a keeper says, in the volume's folder.
@@ -223,6 +225,11 @@ impl Devices {
     pub(crate) async fn serving(&self, volume: &str) -> Option<PathBuf> {
         let status: keeper::Status = self.status(volume).await.ok()??;
         (status.state == State::Serving && self.unfinished(volume).is_none()).then(|| status.device.into())
+    }
+
+    /// The state of the keeper's connection, if it answers.
+    pub(crate) async fn state(&self, volume: &str) -> Option<State> {
+        Some(self.status(volume).await.ok()??.state)
     }
 
     /// Says that the volume is about to be staged at `staging`, until [`Self::finish`] or [`Self::close`]: whoever asked for it may never come
@@ -448,9 +455,43 @@ impl Devices {
         }
     }
 
+    /// A guest keeps a hotplugged disk open after the pod to which it was published has ended.
+    async fn require_closed(&self, plan: &Plan, status: &keeper::Status) -> Result<(), Status> {
+        if status.state == State::Fenced || status.device.is_empty() {
+            return Ok(());
+        }
+        let (start, ignored): (Instant, [u32; 2]) = (Instant::now(), [status.pid, std::process::id()]);
+        let opener: String = loop {
+            let device: PathBuf = status.device.clone().into();
+            let found = tokio::task::spawn_blocking(move || openers::any(&device, &ignored));
+            match found.await.map_err(io::Error::other)? {
+                None => return Ok(()),
+                Some(opener) if start.elapsed() > CLOSE_TIME_MAX => break opener,
+                Some(_) => sleep(10 * PAUSE).await,
+            }
+        };
+        // An idle keeper has not heard of a fence.
+        let is_fenced: bool = match self.engines.volume(&plan.volume).await {
+            Ok(found) => {
+                !plan.attachment.is_reader() && !found.leader.is_empty() && !found.is_attached_to(&self.client)
+            }
+            Err(error) => error.code() == Code::NotFound,
+        };
+        if is_fenced {
+            return Ok(());
+        }
+        Err(Status::unavailable(format!(
+            "volume {0} is still in use: {opener} has {1} open. End that process, or fence it with `cairn volume detach {0} --force`",
+            plan.volume, status.device
+        )))
+    }
+
     /// Ends the device and its keeper. Returns the newest generation that it may have.
     async fn end(&self, dir: &Path, plan: &Plan) -> Result<u64, Status> {
         let found = self.status(&plan.volume).await?;
+        if let Some(status) = &found {
+            self.require_closed(plan, status).await?;
+        }
         for device in loops::on(&plan.file_name()) {
             programs::run("losetup", &["--detach", &device.to_string_lossy()]).await?;
         }

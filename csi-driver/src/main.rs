@@ -7,6 +7,7 @@
 //! | `keep` | started by `node` | keeps one volume's block device open ([`keeper`]) |
 //! | `freeze` | started by `node` | freezes a filesystem for one snapshot ([`freezer`]) |
 //! | `file-server` | started by `node` | becomes a shared filesystem's NFS server ([`node::share`]) |
+//! | `stand-in` | started by `node` | keeps NFS mounts working between two node plugins ([`node::share::stand_in`]) |
 #![forbid(unsafe_code)]
 
 mod attach;
@@ -31,6 +32,7 @@ mod modules;
 mod mounts;
 mod names;
 mod node;
+mod openers;
 mod points;
 mod programs;
 mod protocol;
@@ -93,7 +95,9 @@ fn main() -> ExitCode {
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
     let traces = match mode {
-        Mode::Keep { .. } | Mode::Freeze { .. } | Mode::FileServer(_) | Mode::Abort { .. } => Ok(None),
+        Mode::Keep { .. } | Mode::Freeze { .. } | Mode::FileServer(_) | Mode::StandIn(_) | Mode::Abort { .. } => {
+            Ok(None)
+        }
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
@@ -115,6 +119,7 @@ fn main() -> ExitCode {
         // Before there are threads: it leaves the container.
         Mode::Keep { dir } => keeper::run(&dir),
         Mode::Freeze { dir, mount, device } => freezer::run(&dir, mount, &device),
+        Mode::StandIn(settings) => node::share::stand_in::run(&settings),
         Mode::FileServer(settings) => node::share::ganesha::exec(&settings).context("cannot start NFS-Ganesha"),
     };
     match result {

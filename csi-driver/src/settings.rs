@@ -48,6 +48,9 @@ pub(crate) enum Mode {
     /// Become the NFS server of one shared filesystem. The node plugin starts it automatically.
     #[command(hide = true)]
     FileServer(FileServer),
+    /// Keep NFS mounts working while no node plugin runs. The node plugin starts it automatically.
+    #[command(hide = true)]
+    StandIn(Node),
 }
 
 #[derive(Debug, Args)]

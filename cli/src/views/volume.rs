@@ -50,6 +50,9 @@ pub struct VolumeView {
     /// The clients of a shared attachment, the writer first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_with: Vec<String>,
+    /// The nodes whose NFS mount is fenced, and that have not mounted it again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fenced_mounts: Vec<String>,
     /// Its replicas that are being rebuilt or moved, or that catch up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rebuilds: Vec<RebuildView>,
@@ -266,6 +269,12 @@ impl VolumeView {
             terms: super::TermsView::new(volume),
             rebuilds: RebuildView::all(volume),
             shared_with: volume.shared_with.clone(),
+            fenced_mounts: volume
+                .mount_fences
+                .iter()
+                .filter(|fence| fence.stage() == control::FenceStage::Complete)
+                .map(|fence| fence.node.clone())
+                .collect(),
             iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume
                 .replicas
@@ -450,6 +459,7 @@ impl View for VolumeView {
         ];
         pairs.extend(self.lost.as_ref().map(|lost| ("Lost blocks", lost.summary())));
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
+        pairs.extend(non_empty(&self.fenced_mounts.join(", ")).map(|nodes| ("Fenced mounts", nodes)));
         pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
         pairs.extend(self.terms.pairs());
         pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));

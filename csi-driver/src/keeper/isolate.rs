@@ -63,7 +63,7 @@ fn group_files(root: &Path, line: &str) -> Vec<PathBuf> {
 }
 
 /// Sees to it that I/O can go on when memory is short: whoever frees memory may wait for this process to write.
-pub(super) fn stand_firm() {
+pub(crate) fn stand_firm() {
     // Each of these makes a rare standstill rarer still, and none is worth a volume that cannot be used.
     let tried = [
         ("oom_score_adj", fs::write("/proc/self/oom_score_adj", "-1000")),
@@ -110,7 +110,7 @@ pub(crate) struct Root(PathBuf);
 
 impl Root {
     /// Makes a folder, and says where it is before [`Self::enter`].
-    pub(crate) fn folder(&self, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn folder(&self, name: impl AsRef<Path>) -> io::Result<PathBuf> {
         let path = self.0.join(name);
         fs::create_dir_all(&path)?;
         Ok(path)

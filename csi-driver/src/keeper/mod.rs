@@ -37,7 +37,7 @@ use crate::kind::Kind;
 use handshake::Export;
 use link::lock;
 use plan::Plan;
-pub(crate) use talk::{Question, State, Status, ask, has_ended, listen};
+pub(crate) use talk::{Question, State, Status, ask, connect, has_ended, inherited, listen};
 
 pub(crate) use nbd::is_there as kernel_has_nbd;
 
@@ -100,7 +100,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     let plan = Plan::load(dir).with_context(|| format!("no plan in {}", dir.display()))?;
     tracing::info!(volume = %plan.volume, kind = %plan.kind, pid = std::process::id(), "keeping the volume");
     crash::linger("kept");
-    let listener = talk::inherited().context("its standard input is not a socket: only the driver starts keepers")?;
+    let listener = inherited().context("its standard input is not a socket: only the driver starts keepers")?;
     let mut kept = vec![dir];
     kept.extend(plan.nbd_socket.parent());
     let sockets = plan.engines.iter().filter_map(|address| address.strip_prefix("unix:"));

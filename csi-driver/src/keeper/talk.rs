@@ -63,8 +63,14 @@ pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
+/// Connects to the socket in `dir`.
+pub(crate) fn connect(dir: &Path) -> io::Result<UnixStream> {
+    let (_open, path) = short(dir)?;
+    UnixStream::connect(path)
+}
+
 /// The socket that this keeper was started with.
-pub(super) fn inherited() -> io::Result<UnixListener> {
+pub(crate) fn inherited() -> io::Result<UnixListener> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.local_addr().map(|_| listener)
 }
@@ -100,8 +106,7 @@ pub(crate) fn has_ended(error: &io::Error) -> bool {
 /// # Errors
 /// See [`has_ended`].
 pub(crate) fn ask(dir: &Path, question: Question) -> io::Result<Status> {
-    let (_open, path) = short(dir)?;
-    let stream = UnixStream::connect(path)?;
+    let stream: UnixStream = connect(dir)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     (&stream).write_all(&line_of(&question)?)?;
     let mut line = String::new();

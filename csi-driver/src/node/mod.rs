@@ -12,7 +12,7 @@ pub(crate) mod share;
 mod trim;
 mod volume;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,6 +191,13 @@ fn volume_id(id: &str) -> Result<String, Status> {
     }
 }
 
+/// How a volume is staged, whatever one of its pods asks for.
+fn staged_use(capability: Option<&csi::VolumeCapability>, published: &HashMap<String, String>) -> Result<Use, Status> {
+    let mut wanted: Use = Use::read(capability)?;
+    wanted.is_read_only |= published.get(ACCESS).is_some_and(|access| access == READ);
+    Ok(wanted)
+}
+
 #[tonic::async_trait]
 impl Node for NodeService {
     async fn node_stage_volume(
@@ -200,8 +207,7 @@ impl Node for NodeService {
         let request = request.into_inner();
         required("volume id", &request.volume_id)?;
         let staging = path("staging target path", &request.staging_target_path)?;
-        let mut wanted = Use::read(request.volume_capability.as_ref())?;
-        wanted.is_read_only |= request.publish_context.get(ACCESS).is_some_and(|access| access == READ);
+        let wanted: Use = staged_use(request.volume_capability.as_ref(), &request.publish_context)?;
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
         kubelet::check_visible(&self.kubelet_dir, &staging)?;
         if wanted.is_shared_filesystem(&request.volume_context) {
@@ -271,6 +277,17 @@ impl Node for NodeService {
         let work = async move {
             match shares {
                 Some(shares) => {
+                    if shares.is_spent(&request.volume_id, &staging)? {
+                        let staged: Use = staged_use(request.volume_capability.as_ref(), &request.publish_context)?;
+                        Arc::clone(&shares)
+                            .stage(
+                                request.volume_id.clone(),
+                                staging.clone(),
+                                staged,
+                                request.volume_context,
+                            )
+                            .await?;
+                    }
                     shares
                         .publish(request.volume_id, staging, target, wanted.is_read_only)
                         .await

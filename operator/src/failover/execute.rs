@@ -15,14 +15,14 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 use tonic::Response;
 
+use super::shares;
 use super::taint::{TAINT, is_fenced};
 use super::users::{User, deletable, stuck, users};
 use super::watch::ObservedNodes;
-use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 
 /// A majority that is there raises an epoch in milliseconds.
-const FENCE_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const FENCE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many volumes are taken from a node at a time.
 const VOLUMES_AT_ONCE: usize = 32;
 
@@ -37,10 +37,10 @@ pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -
     change_taint(context, name, true).await?;
     forget_attachments(context, name).await?;
     let users: Vec<User> = users(&context.client, name).await?;
+    failures.extend(shares::fence(context, seen, name, &Vec::from_iter(&users)).await);
     for user in deletable(users.iter(), &failures) {
-        delete(context, name, &user.pod).await?;
+        delete(context, name, &user.pod, Some(0)).await?;
     }
-    report_writers(context, name, &users).await;
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }
 
@@ -52,21 +52,11 @@ pub(super) async fn release(context: &Context, seen: &ObservedNodes, name: &str)
     let is_theirs = |volume: &String| ending.iter().any(|user| user.volumes.contains(volume));
     let held: Vec<String> = held_by(seen, name).filter(is_theirs).collect();
     let mut failures = take(context, seen, name, &held).await;
+    failures.extend(shares::fence(context, seen, name, &ending).await);
     for user in deletable(ending.into_iter(), &failures) {
-        delete(context, name, &user.pod).await?;
+        delete(context, name, &user.pod, Some(0)).await?;
     }
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
-}
-
-/// Tells the owners of pods that write to a shared filesystem why those do not fail over.
-async fn report_writers(context: &Context, node: &str, users: &[User]) {
-    let why: String = format!(
-        "node {node} is unreachable, and its writes to a shared filesystem cannot be fenced: power it off, then force-delete this pod"
-    );
-    let finding: Finding = Finding::new("Failover", State::Underway, "WaitingForPowerOff", why);
-    for user in users.iter().filter(|user| user.writes_share) {
-        context.tell(&user.pod, &[&finding]).await;
-    }
 }
 
 fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = String> + 'a {
@@ -132,14 +122,19 @@ async fn detach_from<F: Future<Output = Result<u64, Failure>>>(
 }
 
 /// Does something about several volumes at a time: each that has no majority takes all of its time. Returns what came of them.
-async fn at_once<T>(volumes: &[String], work: impl AsyncFn(String) -> Option<T>) -> Vec<T> {
+pub(super) async fn at_once<T>(volumes: &[String], work: impl AsyncFn(String) -> Option<T>) -> Vec<T> {
     let work = volumes.iter().map(|volume| work(volume.clone()));
     let done = futures::stream::iter(work).buffer_unordered(VOLUMES_AT_ONCE);
     done.filter_map(std::future::ready).collect().await
 }
 
-/// Lets pods go to a node again.
-pub(super) async fn give_back(context: &Context, name: &str) -> Result<(), Error> {
+/// Lets pods go to a node again. Pods that an incomplete failover has left with a fenced mount are ended: they could never recover.
+pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
+    for user in users(&context.client, name).await? {
+        if shares::has_lost_mount(&seen.volumes, name, &user) {
+            delete(context, name, &user.pod, None).await?;
+        }
+    }
     change_taint(context, name, false).await
 }
 
@@ -190,15 +185,19 @@ async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> 
     Ok(())
 }
 
-/// Deletes a pod of a node whose kubelet cannot confirm its end: no other pod of the same name starts before it is gone.
-async fn delete(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
+/// A grace period of 0 is for a node whose kubelet cannot confirm the pod's end: no other pod of the same name starts before it is gone.
+async fn delete(context: &Context, node: &str, pod: &Pod, grace_period_seconds: Option<u32>) -> Result<(), Error> {
     let namespace = pod.namespace().unwrap_or_default();
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
-    let params = DeleteParams::default().grace_period(0).preconditions(Preconditions {
-        // The name may belong to its successor already.
-        uid: pod.uid(),
-        resource_version: None,
-    });
+    let params: DeleteParams = DeleteParams {
+        grace_period_seconds,
+        preconditions: Some(Preconditions {
+            // The name may belong to its successor already.
+            uid: pod.uid(),
+            resource_version: None,
+        }),
+        ..DeleteParams::default()
+    };
     match pods.delete(&pod.name_any(), &params).await {
         Ok(_) => tracing::info!(node, namespace, pod = pod.name_any(), "deleted a pod of a dead node"),
         Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => {}

@@ -10,6 +10,7 @@
 mod decide;
 mod execute;
 mod leases;
+mod shares;
 mod taint;
 mod users;
 mod watch;
@@ -93,8 +94,7 @@ async fn look(
     let spec: Option<FailoverSpec> = context.cache.cluster().and_then(|cluster| cluster.spec.failover);
     let patience: Option<Duration> = decide::patience(spec.unwrap_or_default());
     let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes, patience), repeats, Instant::now());
-    let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
-    if decisions.iter().any(|(_, decision)| needs_volumes(decision)) {
+    if !decisions.is_empty() {
         let decided: Instant = Instant::now();
         let volumes: Vec<cairn_api::control::Volume> = seen.health_report.volumes(context).await?;
         if decided.elapsed() > DECISION_AGE_MAX {
@@ -111,7 +111,7 @@ async fn look(
         let done = match decision {
             Decision::Leave => Ok(()),
             Decision::Fence => execute::fence(context, &seen, &node).await,
-            Decision::Return => execute::give_back(context, &node).await,
+            Decision::Return => execute::give_back(context, &seen, &node).await,
             Decision::Release => execute::release(context, &seen, &node).await,
         };
         let longest: Duration = if done.is_ok() {

@@ -1,8 +1,7 @@
 //! The pods of a node that use Cairn volumes, and which of them may be force-deleted.
 //!
-//! Deleting a pod starts its successor, so the pod must be unable to write by then. The engines cannot fence a client of a shared
-//! filesystem: if its node was only cut off, it flushes old pages over the successor's files when it returns. So a pod that can write to
-//! one is left to Kubernetes, whatever other volumes it has.
+//! Deleting a pod starts its successor, so the pod must be unable to write by then. That includes shared filesystems: a node that was only
+//! cut off would flush old pages over the successor's files when it returns.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeSpec, Pod, Volume};
 use kube::api::{Api, ListParams};
@@ -17,10 +16,23 @@ const SHARED_FILESYSTEM: &str = "sharedFilesystem";
 /// A pod that uses Cairn volumes.
 pub(crate) struct User {
     pub(crate) pod: Pod,
-    /// The names of those that can be fenced.
+    /// The names of those that are attached to its node.
     pub(super) volumes: Vec<String>,
-    /// Whether it can write to a shared filesystem.
-    pub(super) writes_share: bool,
+    /// Its shared filesystems.
+    pub(super) shares: Vec<String>,
+    /// Those of them that it can write to.
+    pub(super) written_shares: Vec<String>,
+}
+
+impl User {
+    /// What must be fenced before it is deleted.
+    fn to_fence(&self) -> impl Iterator<Item = &String> {
+        self.volumes.iter().chain(&self.written_shares)
+    }
+
+    pub(super) fn phase(&self) -> Option<&str> {
+        self.pod.status.as_ref()?.phase.as_deref()
+    }
 }
 
 /// The pods of a node that use Cairn volumes.
@@ -36,22 +48,32 @@ pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Erro
 
 async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
     let namespace: String = pod.namespace().unwrap_or_default();
-    let (mut volumes, mut has_share, mut writes_share): (Vec<String>, bool, bool) = (Vec::new(), false, false);
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let Some(claim) = claim_of(&pod, volume) else { continue };
-        match binding::volume_of_claim(client, &namespace, &claim).await? {
-            Some(bound) if is_share(&bound) => {
-                has_share = true;
-                writes_share |= is_writable(&pod, volume);
-            }
-            bound => volumes.extend(bound.and_then(|bound| Some(bound.csi?.volume_handle))),
-        }
-    }
-    Ok((has_share || !volumes.is_empty()).then_some(User {
+    let mut user: User = User {
         pod,
-        volumes,
-        writes_share,
-    }))
+        volumes: Vec::new(),
+        shares: Vec::new(),
+        written_shares: Vec::new(),
+    };
+    // Each fence of a share interrupts its other nodes.
+    let has_ended: bool = matches!(user.phase(), Some("Succeeded" | "Failed"));
+    for volume in user.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        let Some(claim) = claim_of(&user.pod, volume) else {
+            continue;
+        };
+        let Some(bound) = binding::volume_of_claim(client, &namespace, &claim).await? else {
+            continue;
+        };
+        let name: Option<String> = bound.csi.as_ref().map(|source| source.volume_handle.clone());
+        if !is_share(&bound) {
+            user.volumes.extend(name);
+            continue;
+        }
+        if !has_ended && is_writable(&user.pod, volume) {
+            user.written_shares.extend(name.clone());
+        }
+        user.shares.extend(name);
+    }
+    Ok((!user.volumes.is_empty() || !user.shares.is_empty()).then_some(user))
 }
 
 /// The PVC that a pod's volume names, or that was made for it.
@@ -90,21 +112,23 @@ fn is_writable(pod: &Pod, volume: &Volume) -> bool {
             .any(|mount| mount.name == volume.name && mount.read_only != Some(true))
 }
 
-/// The pods that can write nothing once their volumes are fenced, and have none of those for which that has failed.
+/// The pods that can write to no volume whose fence has failed.
 pub(super) fn deletable<'a>(users: impl Iterator<Item = &'a User>, failures: &[(String, Error)]) -> Vec<&'a User> {
-    let waits = |user: &User| failures.iter().any(|(volume, _)| user.volumes.contains(volume));
-    users
-        .filter(|user| !user.writes_share && !user.volumes.is_empty() && !waits(user))
-        .collect()
+    let has_failed = |volume: &String| failures.iter().any(|(failed, _)| failed == volume);
+    users.filter(|user| !user.to_fence().any(has_failed)).collect()
 }
 
-/// The pods that are to end and can be stopped, and share no volume with one that stays.
+/// The pods that are to end, and whose fences would hit no pod that stays.
 pub(super) fn stuck(users: &[User]) -> Vec<&User> {
     let (ending, staying): (Vec<&User>, Vec<&User>) = users
         .iter()
-        .partition(|user| user.pod.metadata.deletion_timestamp.is_some() && !user.writes_share);
-    let is_shared = |volume: &String| staying.iter().any(|other| other.volumes.contains(volume));
-    let alone = ending.into_iter().filter(|user| !user.volumes.iter().any(is_shared));
+        .partition(|user| user.pod.metadata.deletion_timestamp.is_some());
+    let is_shared = |volume: &String| {
+        staying
+            .iter()
+            .any(|other| other.volumes.contains(volume) || other.shares.contains(volume))
+    };
+    let alone = ending.into_iter().filter(|user| !user.to_fence().any(is_shared));
     alone.collect()
 }
 
@@ -188,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_that_can_write_to_a_shared_filesystem_is_not_deleted() {
+    async fn a_pod_that_can_write_to_a_shared_filesystem_waits_for_its_fence() {
         let [mut reader, mut mounter, mut sidecar]: [Value; 3] =
             ["reader", "mounter", "sidecar"].map(|name| pod(name, &["share", "w"]));
         reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
@@ -196,7 +220,10 @@ mod tests {
         for pod in [&mut mounter, &mut sidecar] {
             pod["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
         }
+        let mut job: Value = pod("job", &["share"]);
+        job["status"] = json!({"phase": "Succeeded"});
         let users: Vec<User> = users_among(vec![
+            job,
             pod("writer", &["v", "share"]),
             pod("static", &["v", "static"]),
             pod("only", &["share"]),
@@ -206,17 +233,26 @@ mod tests {
             sidecar,
         ])
         .await;
-        assert_eq!(users.len(), 7);
-        assert_eq!(names(&deletable(users.iter(), &[])), ["guest", "reader", "mounter"]);
+        assert_eq!(deletable(users.iter(), &[]).len(), 8);
+        let failures: [(String, Error); 2] = ["share", "static"].map(|name| (name.to_owned(), Error::Uninstalled));
+        assert_eq!(
+            names(&deletable(users.iter(), &failures)),
+            ["job", "guest", "reader", "mounter"]
+        );
     }
 
     #[tokio::test]
-    async fn a_writer_of_a_shared_filesystem_keeps_its_volumes_under_a_dead_kubelet() {
-        let pods: [Value; 3] = [
-            pod("writer", &["v", "share"]),
-            pod("helper", &["v"]),
-            pod("other", &["w"]),
+    async fn under_a_dead_kubelet_no_mount_is_fenced_that_a_running_pod_has() {
+        let [mut staying, mut leaving]: [Value; 2] = ["staying", "leaving"].map(|name| pod(name, &["share"]));
+        for reader in [&mut staying, &mut leaving] {
+            reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
+        }
+        let pods: Vec<Value> = vec![
+            staying,
+            ending(leaving),
+            ending(pod("writer", &["v", "share"])),
+            ending(pod("alone", &["w", "static"])),
         ];
-        assert_eq!(names(&stuck(&users_among(pods.map(ending).into()).await)), ["other"]);
+        assert_eq!(names(&stuck(&users_among(pods).await)), ["leaving", "alone"]);
     }
 }

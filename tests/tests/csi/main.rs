@@ -7,6 +7,7 @@ mod expansion;
 mod files;
 mod freeze;
 mod handover;
+mod hotplug;
 mod kubelet;
 mod named_key;
 mod pod;

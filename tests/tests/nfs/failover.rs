@@ -1,7 +1,6 @@
 //! Every way in which a file server ends, under writers that hold locks.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::net::{End, Weather};
@@ -12,6 +11,7 @@ use nix::unistd::Pid;
 
 use crate::kubelet::Kubelet;
 use crate::site::{Site, TIMEOUT, VOLUME, start_pod, with_site};
+use crate::writer::{self, longest_ms};
 
 /// The environment variables with the number of failovers and the filesystem, for the long form.
 const FAILOVERS: &str = "CAIRN_FAILOVERS";
@@ -42,7 +42,7 @@ const FAULTS: [Fault; 7] = [
 ];
 
 fn signal_ganesha(site: &Site<'_>, node: usize, signal: Signal) -> Result<()> {
-    let pid: u32 = servers(site, node).pop().context("no file server")?;
+    let pid: u32 = site.servers(node).pop().context("no file server")?;
     Ok(kill(Pid::from_raw(pid.try_into()?), signal)?)
 }
 
@@ -52,21 +52,6 @@ fn isolate(site: &Site<'_>, node: usize) -> Result<()> {
         weather.cut_both(End::Engine(node), other);
     }
     site.fabric.set(&weather)
-}
-
-/// The process ids of all the file servers that a node has started.
-fn servers(site: &Site<'_>, node: usize) -> Vec<u32> {
-    let log: String = site.nodes[node].log();
-    log.lines()
-        .filter_map(|line| {
-            line.split_once("the file server runs")?
-                .1
-                .rsplit_once("pid=")?
-                .1
-                .parse()
-                .ok()
-        })
-        .collect()
 }
 
 fn inflict(site: &mut Site<'_>, fault: Fault, node: usize) -> Result<()> {
@@ -100,37 +85,19 @@ fn repair(site: &mut Site<'_>, node: usize) -> Result<()> {
     })
 }
 
-/// Waits for a round of this kind, and returns the longest since the last call, in milliseconds.
-fn longest_ms(site: &Site<'_>, kind: &str) -> Result<u32> {
-    let said: String = site.guest.run(&format!(
-        ": >/tmp/{kind}; while [ -e /tmp/{kind} ] && [ ! -s /tmp/writer.log ]; do sleep 0.2; done; cat /tmp/writer.log /tmp/longest"
-    ))?;
-    said.parse().context(said)
-}
-
 #[test]
 fn locks_handles_and_data_survive_failovers() -> Result<()> {
     let rounds: usize = std::env::var(FAILOVERS).map_or(Ok(4), |count| count.parse())?;
     // File handles of XFS are the ones that could depend on the device.
     let filesystem: &str = std::env::var(FILESYSTEM).map_or("xfs", |name| name.leak());
-    let writer: &Path = Path::new(env!("CARGO_BIN_EXE_cairn-locking-writer"));
-    with_site(ClusterOptions::default(), Kernel::Newer, &[writer], |site| {
+    with_site(ClusterOptions::default(), Kernel::Newer, &[writer::program()], |site| {
         site.cluster.create_volume(VOLUME, 320 << 20)?;
         let pods: [Kubelet; 2] = [
             site.kubelet(0, VOLUME, filesystem)?,
             site.kubelet(1, VOLUME, filesystem)?,
         ];
         pods.iter().try_for_each(start_pod)?;
-        site.background(
-            "writer",
-            &format!(
-                "cairn-locking-writer {} {} /tmp",
-                pods[0].target().display(),
-                pods[1].target().display()
-            ),
-        )?;
-        longest_ms(site, "open")?;
-        let starts = |site: &Site<'_>| (0..3).map(|node| servers(site, node).len()).sum::<usize>();
+        writer::start(site, &pods)?;
         let (mut waits, mut opens): (BTreeMap<Fault, Vec<u32>>, Vec<u32>) = Default::default();
         for (round, fault) in FAULTS
             .into_iter()
@@ -139,13 +106,13 @@ fn locks_handles_and_data_survive_failovers() -> Result<()> {
             .take(rounds)
             .enumerate()
         {
-            let (node, before): (usize, usize) = (site.server()?, starts(site));
+            let (node, before): (usize, usize) = (site.server()?, site.starts());
             inflict(site, fault, node)?;
             waits
                 .entry(fault)
                 .or_default()
                 .push(longest_ms(site, "write").with_context(|| format!("round {round}: {fault:?}"))?);
-            ensure!(starts(site) > before, "{fault:?} caused no failover");
+            ensure!(site.starts() > before, "{fault:?} caused no failover");
             repair(site, node)?;
             // One failover in three comes during the grace period of the one before.
             if round % 3 != 1 {
@@ -153,8 +120,8 @@ fn locks_handles_and_data_survive_failovers() -> Result<()> {
                 opens.extend((round % 3 == 0).then_some(longest));
             }
         }
-        site.kill_client(0)?;
-        site.start_client(0)?;
+        site.signal_client(0, "KILL")?;
+        site.start_client(0, "cairn-csi")?;
         let restart: u32 = longest_ms(site, "write")?;
         longest_ms(site, "open")?;
         println!("{rounds} failovers on {filesystem}: no lost lock, no stale handle, no wrong byte");

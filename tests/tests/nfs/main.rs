@@ -1,5 +1,6 @@
 //! Shared filesystems with the kernel's NFS client, in a virtual machine. Engines and file servers run here, in networks of their own.
 
+mod absence;
 mod failover;
 #[path = "../csi/kubelet.rs"]
 mod kubelet;
@@ -7,3 +8,4 @@ mod lifecycle;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
 mod site;
+mod writer;

@@ -97,6 +97,11 @@ pub(crate) fn change_address(verb: &str, client: usize) -> Result<()> {
         .map(drop)
 }
 
+fn logged_ids(log: &str, message: &str) -> Vec<u32> {
+    let id = |line: &str| line.split_once(message)?.1.rsplit_once("pid=")?.1.parse().ok();
+    log.lines().filter_map(id).collect()
+}
+
 fn socket(client: usize) -> String {
     format!("/tmp/client{client}/plugins/csi.cairn.storage/csi.sock")
 }
@@ -119,7 +124,7 @@ impl Site<'_> {
                     socket(client)
                 ),
             )?;
-            self.start_client(client)?;
+            self.start_client(client, "cairn-csi")?;
         }
         for engine in &self.cluster.engines {
             self.nodes.push(Node::new(
@@ -145,13 +150,13 @@ impl Site<'_> {
         self.nodes[node].start_driver(&Vec::from_iter(self.server_flags.iter().map(String::as_str)))
     }
 
-    pub(crate) fn start_client(&self, client: usize) -> Result<()> {
+    pub(crate) fn start_client(&self, client: usize, program: &str) -> Result<()> {
         let (name, engine): (String, String) = (
             format!("client{client}"),
             self.cluster.engines[client].control_address(),
         );
         let mut command: String = format!(
-            "cairn-csi node --name {name} --engine {engine} --kubelet-dir /tmp/{name} --health 127.0.0.1:0 --shared-filesystems \
+            "{program} node --name {name} --engine {engine} --kubelet-dir /tmp/{name} --health 127.0.0.1:0 --shared-filesystems \
              --certificates /certificates --share-listen 0.0.0.0:{}",
             SHARE_PORTS[client]
         );
@@ -167,10 +172,40 @@ impl Site<'_> {
         .map(drop)
     }
 
+    /// Ends a client's plugin with this signal.
+    pub(crate) fn signal_client(&self, client: usize, signal: &str) -> Result<()> {
+        self.end(&format!("$(cat /tmp/client{client}.pid)"), signal)
+    }
+
+    /// Ends its plugin and that one's stand-in.
     pub(crate) fn kill_client(&self, client: usize) -> Result<()> {
-        let script: String =
-            format!("p=$(cat /tmp/client{client}.pid); kill -9 $p; while [ -e /proc/$p ]; do sleep 0.1; done");
+        self.signal_client(client, "KILL")?;
+        self.end(&self.stand_in(client)?, "KILL")
+    }
+
+    /// The process id of the last stand-in that the client has started.
+    pub(crate) fn stand_in(&self, client: usize) -> Result<String> {
+        let log: String = self.guest.run(&format!("cat /tmp/client{client}.log"))?;
+        Ok(logged_ids(&log, "the stand-in is ready")
+            .pop()
+            .context("no stand-in")?
+            .to_string())
+    }
+
+    /// Signals a process of the guest, and waits for its end. Signal 0 only waits.
+    pub(crate) fn end(&self, process: &str, signal: &str) -> Result<()> {
+        let script: String = format!("p={process}; kill -{signal} $p; while [ -e /proc/$p/root ]; do sleep 0.1; done");
         self.guest.run(&script).map(drop)
+    }
+
+    /// The process ids of all the file servers that a node has started.
+    pub(crate) fn servers(&self, node: usize) -> Vec<u32> {
+        logged_ids(&self.nodes[node].log(), "the file server runs")
+    }
+
+    /// How many file servers have been started.
+    pub(crate) fn starts(&self) -> usize {
+        (0..self.nodes.len()).map(|node| self.servers(node).len()).sum()
     }
 
     /// For a pod with a ReadWriteMany PVC.
@@ -207,7 +242,7 @@ impl Site<'_> {
         let tail = |log: String| Vec::from_iter(log.lines().skip(log.lines().count().saturating_sub(25))).join("\n");
         let guest: String = self
             .guest
-            .run("tail -n 20 /tmp/*.log; dmesg | tail")
+            .run("tail -n 20 /tmp/*.log /tmp/client?/plugins/*/shares/stand-in/log; dmesg | tail")
             .unwrap_or_else(|_| self.guest.console());
         Vec::from_iter(self.nodes.iter().map(Node::log).map(tail).chain([guest])).join("\n---\n")
     }

@@ -86,8 +86,8 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 5)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]).reads(&["docs/operations"]),
-    suite(Rest, Part::Nfs, "shared filesystems", "nfs", 3)
-        .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha]).starts(WITH_DRIVER).reads(&[]),
+    suite(Rest, Part::Nfs, "shared filesystems", "nfs", 4)
+        .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Upgrade, "upgrade from the previous release", "upgrade", 5)
         .needs(&[Need::Clients, Need::Initiators, Need::PreviousRelease]).reads(&[]),
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
@@ -95,7 +95,7 @@ pub(super) const CHECKS: &[Check] = &[
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER).reads(&[]),
     check(Rest, Part::Lifecycle, "the model of volumes", Program(LIFECYCLE, LIFECYCLE_SEEDS))
         .needs(&[Need::Clients]).starts(ENGINES).reads(&[]),
-    suite(Rest, Part::Csi, "volumes of pods", "csi", 35)
+    suite(Rest, Part::Csi, "volumes of pods", "csi", 36)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Manual, "commands of the manual", "manual", 8),
     suite(Rest, Part::Released, "what was released", "released", 5)

@@ -12,6 +12,10 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   updateStrategy:
     rollingUpdate: {maxUnavailable: 10%}
+  {{- if $shares }}
+  # A plugin's file servers fail over when it stops. Their grace period is to end before the next plugin stops.
+  minReadySeconds: 20
+  {{- end }}
   template:
     metadata:
       {{- include "cairn.podMetadata" (append $this dict) | nindent 6 }}

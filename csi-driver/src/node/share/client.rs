@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
+use cairn_api::control::Volume;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -17,7 +18,8 @@ use tonic::Status;
 use super::forwarder::Forwarder;
 use super::network::{NFS, Network, on_thread};
 use super::peers::Peers;
-use super::route::Route;
+use super::recovery;
+use super::route::{Fenced, Route};
 use super::spec::Spec;
 use crate::mounts;
 use crate::node::options;
@@ -34,22 +36,34 @@ pub(super) struct Plan {
     pub(super) spec: Spec,
     pub(super) staging: PathBuf,
     pub(super) hostname: String,
+    /// The generation of this node's last fence before the mount.
+    #[serde(default)]
+    pub(super) generation: u64,
+}
+
+/// Who runs the forwarders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Host {
+    Plugin,
+    StandIn,
 }
 
 #[derive(Debug)]
 pub(super) struct Clients {
     dir: PathBuf,
     peers: Arc<Peers>,
+    host: Host,
     forwarders: Mutex<BTreeMap<String, Arc<Forwarder>>>,
 }
 
 impl Clients {
     /// Resumes the mounts that an earlier plugin has left, and removes what a reboot or an interrupted request has.
-    pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>) -> io::Result<Self> {
+    pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>, host: Host) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         let clients: Self = Self {
             dir,
             peers,
+            host,
             forwarders: Mutex::default(),
         };
         for entry in fs::read_dir(&clients.dir)? {
@@ -81,23 +95,56 @@ impl Clients {
         self.forwarders().get(volume).cloned()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.forwarders().is_empty()
+    }
+
+    /// Whether the volume's mount has been aborted or fenced, and no pod has it any more.
+    pub(super) fn is_spent(&self, volume: &str, staging: &Path) -> io::Result<bool> {
+        if !self.find(volume).is_some_and(|forwarder| forwarder.is_aborted()) {
+            return Ok(false);
+        }
+        let device: Option<(u64, u64)> = mounts::at(staging)?.map(|staged| staged.device);
+        Ok(mounts::all()?
+            .iter()
+            .filter(|mount| Some(mount.device) == device)
+            .count()
+            <= 1)
+    }
+
     async fn forward(&self, network: Network, plan: &Plan) -> io::Result<Arc<Forwarder>> {
-        let route: Route = Route::new(Arc::clone(&self.peers), plan.spec.clone());
-        let forwarder: Arc<Forwarder> =
-            Forwarder::start(network, route, plan, self.dir.join(&plan.spec.volume).join(ABORT)).await?;
+        let route: Route = Route::new(Arc::clone(&self.peers), plan.spec.clone(), plan.generation);
+        let connections_max: Option<usize> = match self.host {
+            Host::Plugin => None,
+            Host::StandIn => mounts::at(&plan.staging)?.as_ref().map(connections),
+        };
+        let abort_file: PathBuf = self.dir.join(&plan.spec.volume).join(ABORT);
+        let forwarder: Arc<Forwarder> = Forwarder::start(network, route, plan, abort_file, connections_max).await?;
         self.forwarders()
             .insert(plan.spec.volume.clone(), Arc::clone(&forwarder));
         Ok(forwarder)
     }
 
     /// An error leaves nothing behind.
-    pub(super) async fn stage(&self, plan: Plan, flags: Vec<String>) -> Result<(), Status> {
-        let volume: &str = &plan.spec.volume;
-        if self.find(volume).is_some() && mounts::at(&plan.staging)?.is_some() {
+    pub(super) async fn stage(
+        &self,
+        node: &str,
+        spec: Spec,
+        staging: PathBuf,
+        flags: Vec<String>,
+    ) -> Result<(), Status> {
+        let volume: &str = &spec.volume.clone();
+        if self.find(volume).is_some() && mounts::at(&staging)?.is_some() && !self.is_spent(volume, &staging)? {
             return Ok(());
         }
-        self.peers.engines.volume(volume).await?;
-        self.unstage(volume, &plan.staging).await?;
+        let found: Volume = self.peers.engines.volume(volume).await?;
+        self.unstage(volume, &staging).await?;
+        let plan: Plan = Plan {
+            spec,
+            staging,
+            hostname: recovery::new_hostname(node),
+            generation: found.fence_of(node).map_or(0, |fence| fence.generation),
+        };
         let mounted: Result<(), Status> = self.mount(&plan, flags).await;
         if mounted.is_err() {
             self.unstage(volume, &plan.staging).await?;
@@ -115,7 +162,8 @@ impl Clients {
         let forwarder: Arc<Forwarder> = self.forward(network, plan).await?;
         let _connection = timeout(TIMEOUT, forwarder.route.connect())
             .await
-            .map_err(|_| forwarder.route.unavailable())?;
+            .map_err(|_| forwarder.route.unavailable())?
+            .map_err(|Fenced| forwarder.route.fenced())?;
         let (hostname, staging): (String, PathBuf) = (plan.hostname.clone(), plan.staging.clone());
         let mut mounting = pin!(forwarder.network.run(move || mount_nfs(&hostname, &staging, &flags)));
         if let Ok(mounted) = timeout(TIMEOUT, &mut mounting).await {
@@ -173,6 +221,14 @@ pub(super) fn abort(dir: &Path, volume: &str) -> io::Result<()> {
         )));
     }
     fs::write(dir.join(volume).join(ABORT), "")
+}
+
+/// How many connections the kernel has for a mount.
+fn connections(mount: &mounts::Mount) -> usize {
+    let mut options = mount.filesystem_options.iter();
+    options
+        .find_map(|option| option.strip_prefix("nconnect=")?.parse().ok())
+        .unwrap_or(1)
 }
 
 /// The kernel names itself to the server by the hostname of the thread that mounts.

@@ -1,6 +1,7 @@
 //! The NFS server that this node's kernel sees: it carries each connection to the volume's current file server.
 //!
 //! When that connection breaks, the kernel's is closed, too. The kernel reconnects and resends, and waits while the next server is found.
+//! If that server says that the mount is fenced, all requests fail from then on, so that the kernel drops its dirty pages.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,11 +12,11 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Plan;
 use super::network::{NFS, Network, on_thread};
-use super::route::Route;
+use super::route::{Fenced, Route};
 use super::rpc::Record;
 use super::tunnel;
 
@@ -25,14 +26,32 @@ const RENEWAL: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The port is free a moment after the end of the process that had it.
+const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Forwarder {
     pub(super) route: Route,
     pub(super) network: Network,
     pub(super) hostname: String,
+    /// With so many connections it does not listen, and leaves the port to a plugin of release abdf5d7, which would not ask for it.
+    connections_max: Option<usize>,
     is_aborted: watch::Sender<bool>,
-    disconnected: Notify,
+    probed: Notify,
+}
+
+async fn bind(network: &Network) -> io::Result<TcpListener> {
+    let start: Instant = Instant::now();
+    let listener: std::net::TcpListener = loop {
+        match network.run(|| std::net::TcpListener::bind(NFS)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < BIND_TIME_MAX => {
+                sleep(ACCEPT_PAUSE).await;
+            }
+            bound => break bound?,
+        }
+    };
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
 }
 
 impl Forwarder {
@@ -42,20 +61,26 @@ impl Forwarder {
         route: Route,
         plan: &Plan,
         abort_file: PathBuf,
+        connections_max: Option<usize>,
     ) -> io::Result<Arc<Self>> {
-        let listener: std::net::TcpListener = network.run(|| std::net::TcpListener::bind(NFS)).await?;
-        listener.set_nonblocking(true)?;
+        let listener: TcpListener = bind(&network).await?;
         let forwarder: Arc<Self> = Arc::new(Self {
             route,
             network,
             hostname: plan.hostname.clone(),
+            connections_max,
             is_aborted: watch::Sender::new(abort_file.exists()),
-            disconnected: Notify::new(),
+            probed: Notify::new(),
         });
-        tokio::spawn(Arc::clone(&forwarder).listen(TcpListener::from_std(listener)?));
+        tokio::spawn(Arc::clone(&forwarder).listen(listener));
         tokio::spawn(Arc::clone(&forwarder).renew(plan.staging.clone()));
         tokio::spawn(Arc::clone(&forwarder).watch(abort_file));
         Ok(forwarder)
+    }
+
+    /// Makes an idle kernel send a request. After a failover all clients wait until the last one has noticed it.
+    pub(super) fn probe(&self) {
+        self.probed.notify_one();
     }
 
     /// Fails all requests from now on. That ends a hard mount on any kernel.
@@ -79,14 +104,26 @@ impl Forwarder {
     }
 
     async fn listen(self: Arc<Self>, listener: TcpListener) {
-        let mut connections: JoinSet<io::Result<()>> = JoinSet::new();
+        let (mut listener, mut connections): (Option<TcpListener>, JoinSet<TcpStream>) =
+            (Some(listener), JoinSet::new());
         loop {
             tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok((kernel, _)) => _ = connections.spawn(Arc::clone(&self).carry(kernel)),
+                Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
+                    Ok((kernel, _)) => {
+                        connections.spawn(Arc::clone(&self).carry(kernel));
+                        listener.take_if(|_| self.connections_max.is_some_and(|most| connections.len() >= most));
+                    }
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 },
-                Some(_) = connections.join_next() => self.disconnected.notify_one(),
+                Some(kernel) = connections.join_next() => {
+                    // A kernel that is refused waits 3 s, so its connection is closed only now.
+                    while listener.is_none() {
+                        listener = bind(&self.network).await.ok();
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                    drop(kernel);
+                    self.probe();
+                }
                 () = async { self.aborted().await; sleep(SILENCE_MAX).await }, if connections.is_empty() => {
                     // Until it is unstaged, the list of mounts refers to it.
                     if Arc::strong_count(&self) == 1 {
@@ -97,33 +134,43 @@ impl Forwarder {
         }
     }
 
-    async fn carry(self: Arc<Self>, kernel: TcpStream) -> io::Result<()> {
-        kernel.set_nodelay(true)?;
-        let (_, server) = tokio::select! {
+    /// Returns the kernel's connection when it is to be closed.
+    async fn carry(self: Arc<Self>, mut kernel: TcpStream) -> TcpStream {
+        let _ = kernel.set_nodelay(true);
+        let connected = tokio::select! {
             biased;
-            () = self.aborted() => return fail_all(kernel).await,
-            connected = self.route.connect() => connected,
+            () = self.aborted() => None,
+            connected = self.route.connect() => connected.inspect_err(|Fenced| {
+                tracing::warn!("{}: its unflushed data is dropped, and all I/O on it fails", self.route.fenced().message());
+                self.abort();
+            }).ok(),
         };
-        tokio::select! {
-            () = self.aborted() => Ok(()),
-            ended = tunnel::client(kernel, server) => ended,
-        }
+        let _ = match connected {
+            Some((_, server)) => tokio::select! {
+                () = self.aborted() => Ok(()),
+                ended = tunnel::client(&mut kernel, server) => ended,
+            },
+            None => fail_all(&mut kernel).await,
+        };
+        kernel
     }
 
-    /// Makes an idle kernel send a request. After a failover all clients wait until the last one has noticed it.
+    /// The kernel uses its connections in turn, and opens each only when it needs it.
     async fn renew(self: Arc<Self>, staging: PathBuf) {
         while !self.is_aborted() {
-            let path: PathBuf = staging.clone();
-            let _ = on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)).await;
-            let _ = timeout(RENEWAL, self.disconnected.notified()).await;
+            for _ in 0..self.connections_max.unwrap_or(1) {
+                let path: PathBuf = staging.clone();
+                let _ = on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)).await;
+            }
+            let _ = timeout(RENEWAL, self.probed.notified()).await;
         }
     }
 }
 
-async fn fail_all(mut kernel: TcpStream) -> io::Result<()> {
+async fn fail_all(kernel: &mut TcpStream) -> io::Result<()> {
     let mut call: Record = Record::default();
     loop {
-        call.read(&mut kernel).await?;
+        call.read(kernel).await?;
         kernel.write_all(&call.failure()).await?;
     }
 }

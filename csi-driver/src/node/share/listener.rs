@@ -4,12 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::control::AdmitMountRequest;
 use cairn_tls::Accepted;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::forwarder::Forwarder;
 use super::peers::{Answer, Request, send};
-use super::server::State;
+use super::server::{Service, State};
 use super::{Shares, ganesha, tunnel};
 use crate::names;
 
@@ -34,37 +36,81 @@ pub(super) async fn listen(shares: Arc<Shares>, listener: TcpListener) {
 }
 
 async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit) -> io::Result<()> {
-    let (request, mut stream): (Request, Accepted) = shares.peers.admit(socket).await?;
+    let (node, request, mut stream): (String, Request, Accepted) = shares.peers.admit(socket).await?;
     drop(permit);
     let answer: Answer = match request {
         Request::IsMounted { volume } => {
-            Answer::Mounted(shares.clients.find(&volume).map(|forwarder| forwarder.hostname.clone()))
+            let forwarder: Option<Arc<Forwarder>> = shares.clients.find(&volume).filter(|own| !own.is_aborted());
+            // Only a new server asks. An idle mount may not have noticed that its own has lost the volume.
+            forwarder.iter().for_each(|own| own.probe());
+            Answer::Mounted(forwarder.map(|own| own.hostname.clone()))
         }
+        Request::HasGivenUp { volume } => match shares.servers.given_up(&volume) {
+            Some(reason) => Answer::GaveUp(reason),
+            None => Answer::Refused("it has not given the volume up".to_owned()),
+        },
         Request::Expand { volume } if names::is_valid(&volume) => match shares.servers.expand(volume).await {
             Ok(size_bytes) => Answer::Expanded { size_bytes },
             Err(status) => Answer::Refused(status.message().to_owned()),
         },
-        Request::Serve { spec, refusing } if names::is_valid(&spec.volume) => {
-            return serve(stream, shares.servers.join(spec, refusing)).await;
+        Request::Serve {
+            spec,
+            refusing,
+            generation,
+        } if names::is_valid(&spec.volume) => {
+            let mount: AdmitMountRequest = AdmitMountRequest {
+                name: spec.volume.clone(),
+                node,
+                generation: generation.unwrap_or(0),
+            };
+            let mut state: watch::Receiver<State> = shares.servers.join(spec, refusing);
+            match admitted(shares, mount, &mut state).await {
+                Ok(service) => return serve(stream, &service, state).await,
+                Err(Answer::GaveUp(reason)) if generation.is_none() => Answer::Refused(reason),
+                Err(Answer::Fenced) if generation.is_none() => {
+                    Answer::Refused("this node's mount was fenced: upgrade its CSI node plugin".to_owned())
+                }
+                Err(refusal) => refusal,
+            }
         }
         Request::Expand { .. } | Request::Serve { .. } => Answer::Refused("the volume's name is invalid".to_owned()),
     };
     send(&mut stream, &answer).await
 }
 
-async fn serve(mut client: Accepted, mut state: watch::Receiver<State>) -> io::Result<()> {
-    let (network, lease) = loop {
+/// Waits for the server's start.
+async fn admitted(
+    shares: &Shares,
+    mount: AdmitMountRequest,
+    state: &mut watch::Receiver<State>,
+) -> Result<Arc<Service>, Answer> {
+    let service: Arc<Service> = loop {
         let now: State = state.borrow_and_update().clone();
         match now {
-            State::Starting => state.changed().await.map_err(io::Error::other)?,
-            State::Serving(network, lease) => break (network, lease),
-            State::Stopped(reason) => return send(&mut client, &Answer::Refused(reason)).await,
+            State::Starting => state
+                .changed()
+                .await
+                .map_err(|error| Answer::Refused(error.to_string()))?,
+            State::Serving(service) => break service,
+            State::Stopped(reason) => return Err(Answer::Refused(reason)),
+            State::GaveUp(reason) => return Err(Answer::GaveUp(reason)),
         }
     };
-    let ganesha: TcpStream = ganesha::connect(&network).await?;
+    match service.admissions.admit(&shares.peers.engines, mount).await {
+        Ok(true) => Ok(service),
+        Ok(false) => Err(Answer::Fenced),
+        Err(status) => Err(Answer::Refused(format!(
+            "it cannot check for a fence: {}",
+            status.message()
+        ))),
+    }
+}
+
+async fn serve(mut client: Accepted, service: &Service, mut state: watch::Receiver<State>) -> io::Result<()> {
+    let ganesha: TcpStream = ganesha::connect(&service.network).await?;
     send(&mut client, &Answer::Serving).await?;
     tokio::select! {
-        ended = tunnel::server(client, ganesha, &lease) => ended,
+        ended = tunnel::server(client, ganesha, &service.lease) => ended,
         _ = state.changed() => Ok(()),
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! It all runs on a runtime of its own, because the plugin's other threads may wait for these mounts.
 
+mod admission;
 mod client;
 mod forwarder;
 pub(crate) mod ganesha;
@@ -19,6 +20,7 @@ mod route;
 mod rpc;
 mod server;
 mod spec;
+pub(crate) mod stand_in;
 mod tunnel;
 
 use std::collections::HashMap;
@@ -35,7 +37,7 @@ use tonic::Status;
 use super::NodeService;
 use crate::capability::Use;
 use crate::settings::Sharing;
-use client::{Clients, Plan, TIMEOUT};
+use client::{Clients, Host, TIMEOUT};
 use forwarder::Forwarder;
 use peers::Peers;
 use server::Servers;
@@ -83,10 +85,13 @@ impl Shares {
             let listener = crate::health::listen(settings.share_listen)
                 .with_context(|| format!("cannot listen on {}", settings.share_listen))?;
             let peers: Arc<Peers> = Peers::new(&backing.name, backing.engines.clone(), &settings);
+            stand_in::replace(&dir)
+                .await
+                .context("cannot start the stand-in for shared filesystems")?;
             let shares: Arc<Self> = Arc::new(Self {
                 node: backing.name.clone(),
                 runtime: Handle::current(),
-                clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers)).await?,
+                clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers), Host::Plugin).await?,
                 servers: Servers::new(dir, settings.ganesha, backing, Arc::clone(&peers)),
                 peers,
             });
@@ -116,12 +121,17 @@ impl Shares {
     fn connected(&self, volume: &str) -> Result<Arc<Forwarder>, Status> {
         match self.clients.find(volume) {
             Some(forwarder) if forwarder.is_aborted() => Err(Status::failed_precondition(format!(
-                "the mount of volume {volume} was aborted: remove all its pods from this node"
+                "the mount of volume {volume} was aborted or fenced: remove all its pods from this node"
             ))),
             Some(forwarder) if forwarder.route.is_searching() => Err(forwarder.route.unavailable()),
             Some(forwarder) => Ok(forwarder),
             None => Err(Status::failed_precondition(format!("volume {volume} is not staged"))),
         }
+    }
+
+    /// Whether the volume must be staged again for a new pod, which the kubelet does not do while that pod waits.
+    pub(super) fn is_spent(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
+        self.clients.is_spent(volume, staging)
     }
 
     pub(super) fn check_connected(&self, volume: &str) -> Result<(), Status> {
@@ -137,19 +147,8 @@ impl Shares {
     ) -> Result<(), Status> {
         let (spec, mut flags): (Spec, Vec<String>) = Spec::new(&volume, &wanted.access, &context)?;
         flags.extend(wanted.is_read_only.then(|| "ro".to_owned()));
-        let (runtime, hostname): (Handle, String) = (self.runtime.clone(), recovery::new_hostname(&self.node));
-        let staging = runtime.spawn(async move {
-            self.clients
-                .stage(
-                    Plan {
-                        spec,
-                        staging,
-                        hostname,
-                    },
-                    flags,
-                )
-                .await
-        });
+        let runtime: Handle = self.runtime.clone();
+        let staging = runtime.spawn(async move { self.clients.stage(&self.node, spec, staging, flags).await });
         staging.await.map_err(std::io::Error::from)?
     }
 

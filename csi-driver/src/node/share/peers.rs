@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_api::control::{ClusterStatus, GetClusterRequest};
-use cairn_tls::{Accepted, Credentials, Paths, PlainFrom, Role};
+use cairn_tls::{Accepted, Credentials, Identity, Paths, PlainFrom, Role};
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,16 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_millis(SILENCE_MS_MAX as
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Serve the volume over this connection. The plugins in `refusing` have just refused connections.
-    Serve { spec: Spec, refusing: Vec<Peer> },
+    /// Serve the volume over this connection.
+    Serve {
+        spec: Spec,
+        /// Plugins that have just refused connections, or given the volume up.
+        refusing: Vec<Peer>,
+        /// Of the mount. Release abdf5d7 sends none, and knows no other refusal than [`Answer::Refused`].
+        generation: Option<u64>,
+    },
+    /// Has your file server given the volume up?
+    HasGivenUp { volume: String },
     /// Expand the filesystem to its volume's size.
     Expand { volume: String },
     /// Under which hostname, if any, does your node mount the volume?
@@ -39,9 +47,15 @@ pub(super) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
     Serving,
-    Expanded { size_bytes: u64 },
+    Expanded {
+        size_bytes: u64,
+    },
     Mounted(Option<String>),
     Refused(String),
+    /// The mount must never be served again.
+    Fenced,
+    /// The file server has stopped for this reason, and may be unable to detach the volume. Its successor can fence it.
+    GaveUp(String),
 }
 
 /// Another node's plugin.
@@ -130,7 +144,7 @@ impl Peers {
     }
 
     /// `ConnectionRefused` means that the node runs and its plugin does not.
-    pub(super) async fn dial(&self, peer: &Peer) -> io::Result<TcpStream> {
+    async fn dial(&self, peer: &Peer) -> io::Result<TcpStream> {
         timeout(CONNECT_TIME_MAX, TcpStream::connect(self.address(peer))).await?
     }
 
@@ -151,20 +165,16 @@ impl Peers {
         }
     }
 
-    /// Admits only who has an engine's certificate, and could therefore use every volume anyway.
-    pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(Request, Accepted)> {
+    /// Admits only who has an engine's certificate, and could therefore use every volume anyway. Also returns the node that it names.
+    pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(String, Request, Accepted)> {
         let admit = async {
             let mut stream: Accepted =
                 cairn_tls::accept_link(tuned(socket)?, Some(self.credentials()?), PlainFrom::Nobody).await?;
-            if stream
-                .peer()
-                .identity
-                .as_ref()
-                .is_none_or(|identity| identity.role != Role::Engine)
-            {
-                return Err(io::Error::other("its certificate is not an engine's"));
-            }
-            Ok((receive(&mut stream).await?, stream))
+            let identity: Option<Identity> = stream.peer().identity.clone();
+            let engine: Identity = identity
+                .filter(|identity| identity.role == Role::Engine)
+                .ok_or_else(|| io::Error::other("its certificate is not an engine's"))?;
+            Ok((engine.name, receive(&mut stream).await?, stream))
         };
         timeout(HANDSHAKE_TIME_MAX, admit).await?
     }

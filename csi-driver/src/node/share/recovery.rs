@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use cairn_api::control::{FenceStage, MountFence};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -70,8 +71,14 @@ fn readdress(record: PathBuf, has_ipv6: bool) -> io::Result<PathBuf> {
     fs::rename(&record, &renamed).map(|()| renamed)
 }
 
-/// Those of `records` whose client has unmounted the volume, is dead, or is none of the cluster's `nodes`.
-pub(super) async fn abandoned(peers: &Arc<Peers>, nodes: &[Peer], volume: &str, records: Vec<PathBuf>) -> Vec<PathBuf> {
+/// Those of `records` whose client has unmounted the volume, is fenced, is dead, or is none of the cluster's `nodes`.
+pub(super) async fn abandoned(
+    peers: &Arc<Peers>,
+    nodes: &[Peer],
+    fences: &[MountFence],
+    volume: &str,
+    records: Vec<PathBuf>,
+) -> Vec<PathBuf> {
     let mut checks: JoinSet<Option<PathBuf>> = JoinSet::new();
     for record in records {
         let name: String = record.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -79,6 +86,9 @@ pub(super) async fn abandoned(peers: &Arc<Peers>, nodes: &[Peer], volume: &str, 
             .iter()
             .find(|node| name.contains(&node_prefix(&node.name)))
             .cloned();
+        let is_fenced: bool = fences
+            .iter()
+            .any(|fence| fence.stage() != FenceStage::Remounted && name.contains(&node_prefix(&fence.node)));
         let (peers, request): (Arc<Peers>, Request) = (
             Arc::clone(peers),
             Request::IsMounted {
@@ -87,6 +97,7 @@ pub(super) async fn abandoned(peers: &Arc<Peers>, nodes: &[Peer], volume: &str, 
         );
         checks.spawn(async move {
             let is_abandoned: bool = match client {
+                _ if is_fenced => true,
                 // With `nfs4_unique_id` set, the name is in hexadecimal, and its node unknown.
                 None => name.contains(PREFIX),
                 Some(client) => match timeout(TIMEOUT, peers.ask(&client, &request)).await {

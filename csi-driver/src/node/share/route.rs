@@ -1,7 +1,8 @@
 //! Finds a volume's file server, or a node that becomes it.
 //!
 //! The last server is asked first, then the volume's holder, its leader and its other replicas. That list is refreshed in the
-//! background, so a failover waits neither for this node's engine nor for its survey of a dead node.
+//! background, so a failover waits neither for this node's engine nor for its survey of a dead node. If none of their plugins runs, a node
+//! without a replica serves.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -21,11 +22,19 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long a node that has not accepted a connection is left out.
 const SKIP: Duration = Duration::from_secs(4);
+/// How many nodes without a replica are asked.
+const OTHERS_MAX: usize = 3;
+
+/// The mount is fenced for good.
+#[derive(Debug)]
+pub(super) struct Fenced;
 
 #[derive(Debug)]
 pub(super) struct Route {
     peers: Arc<Peers>,
     spec: Spec,
+    /// Of the mount.
+    generation: u64,
     /// Locked during a search.
     known: Mutex<Known>,
     /// Why each node has failed in the current search.
@@ -35,15 +44,22 @@ pub(super) struct Route {
 #[derive(Debug, Default)]
 struct Known {
     server: Option<Peer>,
-    candidates: Vec<Peer>,
-    refresh: JoinSet<Result<Vec<Peer>, Status>>,
+    candidates: Candidates,
+    refresh: JoinSet<Result<Candidates, Status>>,
+}
+
+#[derive(Debug, Default)]
+struct Candidates {
+    preferred: Vec<Peer>,
+    others: Vec<Peer>,
 }
 
 impl Route {
-    pub(super) fn new(peers: Arc<Peers>, spec: Spec) -> Self {
+    pub(super) fn new(peers: Arc<Peers>, spec: Spec, generation: u64) -> Self {
         Self {
             peers,
             spec,
+            generation,
             known: Mutex::default(),
             problems: watch::Sender::default(),
         }
@@ -71,24 +87,43 @@ impl Route {
         }
     }
 
+    /// What a caller is told about a fenced mount.
+    pub(super) fn fenced(&self) -> Status {
+        Status::unavailable(format!("this node's mount of volume {} was fenced", self.spec.volume))
+    }
+
+    fn refresh(&self, known: &mut Known) {
+        match known.refresh.try_join_next() {
+            Some(Ok(Ok(candidates))) => known.candidates = candidates,
+            Some(Ok(Err(status))) => self.note("the engine".to_owned(), status.message().to_owned()),
+            _ => {}
+        }
+        if known.refresh.is_empty() {
+            known
+                .refresh
+                .spawn(candidates(Arc::clone(&self.peers), self.spec.volume.clone()));
+        }
+    }
+
     /// Searches until a node serves the volume.
-    pub(super) async fn connect(&self) -> (Peer, Box<dyn Stream>) {
+    pub(super) async fn connect(&self) -> Result<(Peer, Box<dyn Stream>), Fenced> {
         let (mut known, start) = (self.known.lock().await, Instant::now());
         let mut silent: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            match known.refresh.try_join_next() {
-                Some(Ok(Ok(candidates))) => known.candidates = candidates,
-                Some(Ok(Err(status))) => self.note("the engine".to_owned(), status.message().to_owned()),
-                _ => {}
-            }
-            if known.refresh.is_empty() {
-                known
-                    .refresh
-                    .spawn(candidates(Arc::clone(&self.peers), self.spec.volume.clone()));
-            }
+            self.refresh(&mut known);
             let (mut asked, mut refusing): (Vec<String>, Vec<Peer>) = Default::default();
-            for peer in Vec::from_iter(known.server.iter().chain(&known.candidates).cloned()) {
+            let preferred: Vec<Peer> = known
+                .server
+                .iter()
+                .chain(&known.candidates.preferred)
+                .cloned()
+                .collect();
+            let (first_other, others): (usize, Vec<Peer>) = (preferred.len(), known.candidates.others.clone());
+            for (position, peer) in preferred.into_iter().chain(others).enumerate() {
                 let who: String = format!("{} ({})", peer.name, self.peers.address(&peer));
+                if position == first_other && refusing.len() < asked.len() {
+                    break;
+                }
                 if asked.contains(&who) || silent.get(&who).is_some_and(|since| since.elapsed() < SKIP) {
                     continue;
                 }
@@ -96,8 +131,14 @@ impl Route {
                 let request: Request = Request::Serve {
                     spec: self.spec.clone(),
                     refusing: refusing.clone(),
+                    generation: Some(self.generation),
                 };
                 match self.peers.ask(&peer, &request).await {
+                    Ok((Answer::Fenced, _)) => return Err(Fenced),
+                    Ok((Answer::GaveUp(reason), _)) => {
+                        refusing.push(peer);
+                        self.note(who, reason);
+                    }
                     Ok((_, stream)) => {
                         tracing::info!(
                             volume = self.spec.volume,
@@ -106,7 +147,7 @@ impl Route {
                         );
                         self.problems.send_modify(BTreeMap::clear);
                         known.server = Some(peer.clone());
-                        return (peer, stream);
+                        return Ok((peer, stream));
                     }
                     Err(error) => {
                         match error.kind() {
@@ -124,7 +165,7 @@ impl Route {
 
     /// Has the file server expand the filesystem, and returns the volume's size in bytes.
     pub(super) async fn expand(&self) -> Result<u64, Status> {
-        let (server, _connection): (Peer, Box<dyn Stream>) = self.connect().await;
+        let (server, _connection): (Peer, Box<dyn Stream>) = self.connect().await.map_err(|Fenced| self.fenced())?;
         match self
             .peers
             .ask(
@@ -145,13 +186,16 @@ impl Route {
     }
 }
 
-async fn candidates(peers: Arc<Peers>, volume: String) -> Result<Vec<Peer>, Status> {
+async fn candidates(peers: Arc<Peers>, volume: String) -> Result<Candidates, Status> {
     let (volume, nodes) = tokio::try_join!(peers.engines.volume(&volume), peers.all())?;
     let holder: &str = volume.attached_to.strip_prefix(FILE_SERVER_PREFIX).unwrap_or_default();
     let names = [holder, &volume.leader]
         .into_iter()
         .chain(volume.replicas.iter().map(|replica| replica.node.as_str()));
-    Ok(names
+    let preferred: Vec<Peer> = names
         .filter_map(|name| nodes.iter().find(|node| node.name == name).cloned())
-        .collect())
+        .collect();
+    let is_other = |node: &Peer| node.is_engine_up && preferred.iter().all(|own| own.name != node.name);
+    let others: Vec<Peer> = nodes.into_iter().filter(is_other).take(OTHERS_MAX).collect();
+    Ok(Candidates { preferred, others })
 }

@@ -2,6 +2,9 @@
 //!
 //! A server starts when a client asks for it, and the engines let one node succeed. It stops when it has no clients, when its volume
 //! fails or hangs, and with the plugin. Ganesha is always killed, so a planned failover takes the same path as a crash.
+//!
+//! A server that has lost its engine cannot detach. It tells its clients that it has given up, and its successor fences it by name instead
+//! of waiting until its attachment times out.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,20 +13,23 @@ use std::time::Duration;
 use std::{fs, io};
 
 use cairn_api::client::FILE_SERVER_PREFIX;
+use cairn_api::control::{MountFence, Volume};
 use tokio::process::Child;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
+use super::admission::Admissions;
 use super::lease::Lease;
 use super::network::{Network, on_thread};
-use super::peers::{Peer, Peers};
+use super::peers::{Answer, Peer, Peers, Request};
 use super::spec::Spec;
 use super::{ganesha, layout, recovery};
 use crate::capability::Use;
+use crate::engine::Engines;
 use crate::node::{NodeService, volume};
 use crate::settings::FileServer;
-use crate::{attach, identity};
+use crate::{attach, identity, keeper};
 
 /// How long a server stays without clients.
 const LINGER: Duration = Duration::from_secs(10);
@@ -32,13 +38,27 @@ const STALL: Duration = Duration::from_secs(5);
 /// Below Ganesha's lease: it must not expire clients that only wait for it.
 const STALL_MAX: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_millis(100);
+/// Between two questions to the volume's keeper.
+const WATCH_PAUSE: Duration = Duration::from_millis(250);
+/// A failover waits no longer for the volume's fences, which only shorten the grace period.
+const FENCES_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Each connection of a client holds a receiver of it.
 #[derive(Debug, Clone)]
 pub(super) enum State {
     Starting,
-    Serving(Network, Arc<Lease>),
+    Serving(Arc<Service>),
     Stopped(String),
+    /// It has stopped because of a fault, and the volume is not detached yet.
+    GaveUp(String),
+}
+
+/// One run of Ganesha.
+#[derive(Debug)]
+pub(super) struct Service {
+    pub(super) network: Network,
+    pub(super) lease: Lease,
+    pub(super) admissions: Admissions,
 }
 
 #[derive(Debug)]
@@ -97,6 +117,14 @@ impl Servers {
         running.entry(volume).or_insert_with(start).subscribe()
     }
 
+    /// Why the volume's server has given up, if it has.
+    pub(super) fn given_up(&self, volume: &str) -> Option<String> {
+        match &*self.running().get(volume)?.borrow() {
+            State::GaveUp(reason) => Some(reason.clone()),
+            State::Starting | State::Serving(_) | State::Stopped(_) => None,
+        }
+    }
+
     /// Stops all servers, and returns when their volumes are detached.
     pub(super) async fn close(&self) {
         self.is_closed.send_replace(true);
@@ -118,14 +146,19 @@ impl Servers {
 
     async fn run(self: Arc<Self>, spec: Spec, refusing: Vec<Peer>, state: watch::Sender<State>) {
         let mut is_closed: watch::Receiver<bool> = self.is_closed.subscribe();
-        let reason: String = tokio::select! {
-            Err(status) = Box::pin(self.serve(&spec, refusing, &state)) => status.message().to_owned(),
-            () = unused(&state) => "it has no clients".to_owned(),
-            _ = is_closed.wait_for(|is_closed| *is_closed) => "the node plugin is stopping".to_owned(),
+        let (reason, is_fault): (String, bool) = tokio::select! {
+            Err(status) = Box::pin(self.serve(&spec, refusing, &state)) => (status.message().to_owned(), true),
+            () = unused(&state) => ("it has no clients".to_owned(), false),
+            _ = is_closed.wait_for(|is_closed| *is_closed) => ("the node plugin is stopping".to_owned(), false),
         };
-        if matches!(state.send_replace(State::Stopped(reason.clone())), State::Serving(..)) {
+        let has_served: bool = matches!(*state.borrow(), State::Serving(_));
+        if has_served {
             tracing::info!(volume = spec.volume, reason, "the file server stops");
         }
+        state.send_replace(match has_served && is_fault {
+            true => State::GaveUp(reason),
+            false => State::Stopped(reason),
+        });
         self.release(spec.volume).await;
     }
 
@@ -135,35 +168,50 @@ impl Servers {
         refusing: Vec<Peer>,
         state: &watch::Sender<State>,
     ) -> Result<std::convert::Infallible, Status> {
-        // A keeper outlives a killed plugin, and would hold the volume. This takes it from no other kind of client.
         for peer in refusing {
-            if self
-                .peers
-                .dial(&peer)
-                .await
-                .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-            {
-                attach::fence(
-                    &self.backing.engines,
-                    &spec.volume,
-                    &format!("{FILE_SERVER_PREFIX}{}", peer.name),
-                )
-                .await?;
-            }
+            self.fence_if_gone(&peer, &spec.volume).await?;
         }
-        let ((), mut nodes): ((), Vec<Peer>) = tokio::try_join!(self.stage(spec.clone()), self.peers.all())?;
+        let ((), mut clients): ((), (Vec<Peer>, Vec<MountFence>)) =
+            tokio::try_join!(self.stage(spec.clone()), self.clients(&spec.volume))?;
         loop {
-            let (mut child, network, lease): (Child, Network, Arc<Lease>) = self.start(&spec.volume, &nodes).await?;
-            state.send_replace(State::Serving(network, Arc::clone(&lease)));
+            let (mut child, service): (Child, Arc<Service>) = self.start(&spec.volume, &clients.0, &clients.1).await?;
+            state.send_replace(State::Serving(Arc::clone(&service)));
             tracing::info!(volume = spec.volume, pid = child.id(), "the file server runs");
             tokio::select! {
-                () = lease.surrendered() => return Err(Status::unavailable("NFS-Ganesha does not answer")),
-                failure = self.keep(&lease) => return Err(failure),
+                () = service.lease.surrendered() => return Err(Status::unavailable("NFS-Ganesha does not answer")),
+                failure = self.keep(&spec.volume, &service.lease) => return Err(failure),
+                reason = self.disconnected(&spec.volume) => return Err(Status::unavailable(reason)),
                 status = child.wait() => tracing::warn!(volume = spec.volume, ?status, "NFS-Ganesha has ended; restarting it"),
             }
             state.send_replace(State::Starting);
-            nodes = self.peers.all().await?;
+            clients = self.clients(&spec.volume).await?;
         }
+    }
+
+    /// A keeper outlives its plugin or its engine, and would hold the volume. This takes it from no other kind of client.
+    async fn fence_if_gone(&self, peer: &Peer, volume: &str) -> Result<(), Status> {
+        let request: Request = Request::HasGivenUp {
+            volume: volume.to_owned(),
+        };
+        let is_gone: bool = match self.peers.ask(peer, &request).await {
+            Ok((answer, _)) => matches!(answer, Answer::GaveUp(_)),
+            Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+        };
+        if is_gone {
+            let client: String = format!("{FILE_SERVER_PREFIX}{}", peer.name);
+            attach::fence(&self.backing.engines, volume, &client).await?;
+        }
+        Ok(())
+    }
+
+    /// The nodes that may have mounted the volume, and their fences.
+    async fn clients(&self, volume: &str) -> Result<(Vec<Peer>, Vec<MountFence>), Status> {
+        let (nodes, found) = tokio::join!(
+            self.peers.all(),
+            timeout(FENCES_TIME_MAX, self.peers.engines.volume(volume))
+        );
+        let found: Option<Volume> = found.ok().and_then(Result::ok);
+        Ok((nodes?, found.unwrap_or_default().mount_fences))
     }
 
     async fn stage(&self, spec: Spec) -> Result<(), Status> {
@@ -189,7 +237,7 @@ impl Servers {
         self.backing.busy.run(&id, stage).await
     }
 
-    async fn start(&self, volume: &str, nodes: &[Peer]) -> io::Result<(Child, Network, Arc<Lease>)> {
+    async fn start(&self, volume: &str, nodes: &[Peer], fences: &[MountFence]) -> io::Result<(Child, Arc<Service>)> {
         let root: PathBuf = self.staging(volume);
         let (records, epoch, lease): (Vec<PathBuf>, u64, fs::File) = on_thread(move || {
             let state: PathBuf = layout::prepare(&root)?;
@@ -200,7 +248,7 @@ impl Servers {
             ))
         })
         .await?;
-        for record in recovery::abandoned(&self.peers, nodes, volume, records).await {
+        for record in recovery::abandoned(&self.peers, nodes, fences, volume, records).await {
             tracing::info!(volume, client = ?record.file_name(), "not waiting for a client that is gone");
             tokio::fs::remove_dir_all(record).await?;
         }
@@ -211,32 +259,53 @@ impl Servers {
             volume: self.staging(volume),
             epoch,
         };
-        Ok((
-            ganesha::start(&settings, &network).await?,
+        let child: Child = ganesha::start(&settings, &network).await?;
+        let service: Service = Service {
             network,
-            Arc::new(Lease::new(lease)),
-        ))
+            lease: Lease::new(lease),
+            admissions: Admissions::default(),
+        };
+        Ok((child, Arc::new(service)))
+    }
+
+    /// Returns why the keeper has lost the volume, or its engine. An engine that is upgraded keeps the keeper's connection.
+    async fn disconnected(&self, volume: &str) -> String {
+        loop {
+            sleep(WATCH_PAUSE).await;
+            match self.backing.devices.state(volume).await {
+                Some(keeper::State::Fenced) => return "its volume was detached".to_owned(),
+                Some(keeper::State::Connecting) => {
+                    if let Err(reason) = identity::ready(&self.backing.engines.with_patience(Duration::ZERO)).await {
+                        return format!("it has lost its engine: {reason}");
+                    }
+                }
+                Some(keeper::State::Serving) | None => {}
+            }
+        }
     }
 
     /// Renews the lease on demand, until the volume fails or hangs.
-    async fn keep(&self, lease: &Lease) -> Status {
+    async fn keep(&self, volume: &str, lease: &Lease) -> Status {
         loop {
             lease.wanted().await;
             tokio::select! {
                 renewed = lease.renew() => if let Err(error) = renewed {
                     return Status::unavailable(format!("its volume has failed: {error}"));
                 },
-                reason = self.stalled() => return Status::unavailable(format!("its volume hangs: {reason}")),
+                reason = self.stalled(volume) => return Status::unavailable(format!("its volume hangs: {reason}")),
             }
         }
     }
 
-    async fn stalled(&self) -> String {
-        let start: Instant = Instant::now();
+    async fn stalled(&self, volume: &str) -> String {
+        let (start, engines): (Instant, Engines) = (Instant::now(), self.backing.engines.with_patience(Duration::ZERO));
         while start.elapsed() < STALL_MAX {
             sleep(STALL).await;
-            if let Err(reason) = identity::ready(&self.backing.engines.with_patience(Duration::ZERO)).await {
+            if let Err(reason) = identity::ready(&engines).await {
                 return reason;
+            }
+            if !engines.volume(volume).await.is_ok_and(|found| !found.leader.is_empty()) {
+                return "its engine reaches no leader of the volume".to_owned();
             }
         }
         format!("a write has waited for {} s", start.elapsed().as_secs())
@@ -269,7 +338,7 @@ impl Servers {
 
 /// A start is not abandoned: the check of a filesystem may outlast many of the kubelet's attempts.
 async fn unused(state: &watch::Sender<State>) {
-    let is_idle = || state.is_closed() && matches!(*state.borrow(), State::Serving(..));
+    let is_idle = || state.is_closed() && matches!(*state.borrow(), State::Serving(_));
     loop {
         state.closed().await;
         let was_idle: bool = is_idle();

@@ -5,7 +5,7 @@
 //!
 //! Between replies the server sends heartbeats. TCP's own would be answered for a frozen process, or by a proxy.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,12 +28,12 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 struct Pending {
     /// When the first call after the last reply arrived.
     since: Option<Instant>,
-    /// By xid.
-    stable_writes: BTreeSet<u32>,
+    /// By xid: whether the call is a stable write.
+    calls: BTreeMap<u32, bool>,
 }
 
 /// Returns when either connection ends, or the server is silent.
-pub(super) async fn client(mut kernel: TcpStream, server: impl Stream) -> io::Result<()> {
+pub(super) async fn client(kernel: &mut TcpStream, server: impl Stream) -> io::Result<()> {
     let ((from_kernel, mut to_kernel), (mut from_server, mut to_server)) = (kernel.split(), split(server));
     let replies = async {
         let mut reply: Record = Record::default();
@@ -58,9 +58,7 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
     let prepare = |call: &mut Record| {
         call.terminate_owner();
         pending().since.get_or_insert_with(Instant::now);
-        pending()
-            .stable_writes
-            .extend(call.is_stable_write().then(|| call.xid()));
+        pending().calls.insert(call.xid(), call.is_stable_write());
     };
     let replies = async {
         let (mut from_ganesha, mut reply) = (BufReader::new(from_ganesha), Record::default());
@@ -69,7 +67,7 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
                 reply.read(&mut from_ganesha).await?;
                 if reply.is_reply() {
                     pending().since = None;
-                    if pending().stable_writes.remove(&reply.xid()) {
+                    if pending().calls.remove(&reply.xid()) == Some(true) {
                         reply.require_stable();
                     }
                     hold(&reply, lease).await;
@@ -81,10 +79,10 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
                     break send(&mut to_client, bytes?).await?;
                 }
                 send(&mut to_client, &EMPTY).await?;
-                match pending().since {
-                    Some(since) if since.elapsed() > ANSWER_TIME_MAX => lease.surrender(),
-                    Some(_) => lease.request_renewal(),
-                    None => {}
+                if pending().since.is_some_and(|since| since.elapsed() > ANSWER_TIME_MAX) {
+                    lease.surrender();
+                } else if !pending().calls.is_empty() {
+                    lease.request_renewal();
                 }
             }
         }
@@ -123,4 +121,46 @@ async fn calls(
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn message(xid: u32, direction: u32) -> Vec<u8> {
+        [0x8000_0008, xid, direction].map(u32::to_be_bytes).concat()
+    }
+
+    #[tokio::test]
+    async fn a_call_that_hangs_has_the_lease_renewed_although_a_later_one_was_answered() -> io::Result<()> {
+        let (listener, lease): (TcpListener, Lease) = (
+            TcpListener::bind("127.0.0.1:0").await?,
+            Lease::new(tempfile::tempfile()?),
+        );
+        let (to_ganesha, (mut client, tunnel)): (TcpStream, (DuplexStream, DuplexStream)) =
+            (TcpStream::connect(listener.local_addr()?).await?, duplex(4096));
+        let (mut ganesha, mut record): (TcpStream, Record) = (listener.accept().await?.0, Record::default());
+        let test = async {
+            client.write_all(&[message(1, 0), message(2, 0)].concat()).await?;
+            record.read(&mut ganesha).await?;
+            record.read(&mut ganesha).await?;
+            ganesha.write_all(&message(2, 1)).await?;
+            lease.wanted().await;
+            lease.renew().await?;
+            while !record.is_reply() {
+                record.read(&mut client).await?;
+            }
+            // A request from before the reply may still be stored.
+            lease.wanted().await;
+            lease.wanted().await;
+            Ok(())
+        };
+        tokio::select! {
+            ended = server(tunnel, to_ganesha, &lease) => ended.and(Err(io::Error::other("the tunnel has ended"))),
+            tested = timeout(ANSWER_TIME_MAX, test) => tested?,
+        }
+    }
 }

@@ -9,8 +9,9 @@ use cairn_support::target_dir;
 use serde_json::{Value, json};
 
 use super::typing::{apply, await_fields, get, patiently, typed};
-use super::volumes;
+use super::{faults, volumes};
 use crate::cluster::Cluster;
+use crate::cluster::faults::Fault;
 
 pub(crate) const ENABLED: &str = "sharedFilesystems.enabled=true";
 const PAGE: &str = include_str!("../../../../docs/kubernetes/shared-filesystems.md");
@@ -24,6 +25,26 @@ pub(crate) fn has_nfs_client() -> bool {
 pub(crate) fn image(profile: Profile) -> Result<PathBuf> {
     let archive: PathBuf = target_dir().join("cairn-image-test-nfs.tar");
     build_variant(profile, true, &archive).map(|_| archive)
+}
+
+/// A pod that has only the share is deleted, but not before its node's mount is fenced.
+fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
+    let node: &str = PODS[1];
+    cluster.inflict(Fault::PowerOff, node)?;
+    patiently("the dead node's pod is deleted", || {
+        ensure!(
+            typed(cluster, "get pods -o name")? == format!("pod/{}", PODS[0]),
+            "not yet"
+        );
+        Ok(())
+    })?;
+    let shown: Value = patiently("the volume is shown", || {
+        volumes::cairn(cluster, &format!("volume show {volume}"))
+    })?;
+    ensure!(shown["fenced_mounts"] == json!([node]), "{shown}");
+    cluster.inflict(Fault::PowerOn, node)?;
+    await_fields(cluster, &format!("node/{node}"), "{.spec.taints[*].key}", "")?;
+    faults::all_is_well(cluster)
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
@@ -62,7 +83,8 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     if !has_nfs_client() {
         cairn_skip::skip("the pods' mounts need an NFS client in the kernel: `modprobe nfsv4`");
     }
-    typed(cluster, "delete pod/node1 pod/node2 pvc/uploads")?;
+    fail_over(cluster, &volume)?;
+    typed(cluster, "delete pod/node1 pvc/uploads")?;
     patiently("the volume is deleted", || {
         ensure!(!typed(cluster, "get pv")?.contains(&volume), "not yet");
         Ok(())

@@ -58,6 +58,8 @@ pub(in crate::test) const FORMS: &[Check] = &[
     tests(Part::Kernel, "migrations", "kernel", &["migration::"]).needs(&[Clients, VirtualMachines]).environment(&[("CAIRN_MIGRATIONS", "100")]),
     tests(Part::Nfs, "nfs-failovers", "nfs", &["failover::"])
         .needs(&[Clients, VirtualMachines, Ganesha]).environment(&[("CAIRN_FAILOVERS", "100"), ("CAIRN_FILESYSTEM", "ext4")]),
+    tests(Part::Nfs, "nfs-absence", "nfs", &["absence::"])
+        .needs(&[Clients, VirtualMachines, Ganesha, PreviousRelease]).environment(&[("CAIRN_ABSENCE_S", "120")]),
     tests(Part::Backups, "sleep", "backups", &["sleep::"]).needs(&[Clients, S3]).environment(&[("CAIRN_SLEEPS", "50")]),
     tests(Part::Backups, "copy-failovers", "backups", &["failovers::"]).needs(&[Clients, S3]).environment(&[("CAIRN_EVERY_STEP", "1")]),
     tests(Part::Csi, "freezes", "csi", &["freeze::frozen_snapshots"]).needs(&[Clients]).environment(&[("CAIRN_FREEZES", "200")]),

@@ -1,0 +1,38 @@
+//! Which mounts one file server may serve.
+//!
+//! The engines detach the server whenever they fence a mount, so an admission holds for the rest of this server's life. Only a mount's
+//! first connection therefore needs the catalogue.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use cairn_api::control::AdmitMountRequest;
+use tonic::Status;
+
+use crate::compat;
+use crate::engine::{Client, Engines};
+
+/// Must be created after the volume was attached.
+#[derive(Debug, Default)]
+pub(super) struct Admissions(Mutex<BTreeSet<(String, u64)>>);
+
+impl Admissions {
+    fn known(&self) -> MutexGuard<'_, BTreeSet<(String, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// False if the mount is fenced.
+    pub(super) async fn admit(&self, engines: &Engines, mount: AdmitMountRequest) -> Result<bool, Status> {
+        let key: (String, u64) = (mount.node.clone(), mount.generation);
+        if self.known().contains(&key) {
+            return Ok(true);
+        }
+        let ask = |mut client: Client, request| async move { client.admit_mount(request).await };
+        let is_admitted: bool = match engines.call(mount, ask).await {
+            Err(status) if compat::lacks_mount_fences(&status) => true,
+            reply => reply?.admitted,
+        };
+        self.known().extend(is_admitted.then_some(key));
+        Ok(is_admitted)
+    }
+}

@@ -1,0 +1,115 @@
+//! Fences a failed node's mounts of shared filesystems (RFC 0010).
+
+use std::collections::BTreeSet;
+
+use cairn_api::control::{FenceMountRequest, FenceStage, MountFence, Volume};
+use cairn_client::{Engines, Failure, Kind};
+
+use super::execute::{FENCE_TIME_MAX, at_once};
+use super::users::User;
+use super::watch::ObservedNodes;
+use crate::conditions::{Finding, State};
+use crate::context::{Context, Error};
+
+/// Fences the mounts that these pods can write to. Returns the volumes for which that failed, and tells their pods.
+pub(super) async fn fence(
+    context: &Context,
+    seen: &ObservedNodes,
+    node: &str,
+    users: &[&User],
+) -> Vec<(String, Error)> {
+    let written: BTreeSet<String> = users.iter().flat_map(|user| user.written_shares.clone()).collect();
+    let fence = async |volume: String| {
+        let fenced: Result<(), Failure> = fence_one(context, seen, node, &volume).await;
+        fenced.err().map(|failure| (volume, failure.into()))
+    };
+    let failures: Vec<(String, Error)> = at_once(&Vec::from_iter(written), fence).await;
+    let why: String = format!(
+        "node {node} is unreachable, and its mount of a shared filesystem cannot be fenced before that volume has a quorum and all engines \
+         are upgraded. To go on without that, power the node off, then force-delete this pod"
+    );
+    let finding: Finding = Finding::new("Failover", State::Underway, "WaitingForPowerOff", why);
+    for user in users {
+        if failures.iter().any(|(volume, _)| user.written_shares.contains(volume)) {
+            context.tell(&user.pod, &[&finding]).await;
+        }
+    }
+    failures
+}
+
+async fn fence_one(context: &Context, seen: &ObservedNodes, node: &str, volume: &str) -> Result<(), Failure> {
+    let doing: String = format!("the mount of volume '{volume}' on {node} could not be fenced");
+    // The fence would only begin, and end the mount of a node that may return before the quorum does.
+    if seen
+        .volumes
+        .iter()
+        .any(|own| own.name == volume && own.leader.is_empty())
+    {
+        return Err(Failure::new(
+            Kind::Unavailable,
+            format!("{doing}: the volume has no leader"),
+            "",
+        ));
+    }
+    let engines: Engines = context
+        .certificates
+        .engines(seen.health_report.engines.clone(), FENCE_TIME_MAX);
+    let request: FenceMountRequest = FenceMountRequest {
+        name: volume.to_owned(),
+        node: node.to_owned(),
+    };
+    match engines
+        .call(&doing, async move |client| client.fence_mount(request.clone()).await)
+        .await
+    {
+        Err(failure) if failure.kind != Kind::NotFound => return Err(failure),
+        _ => tracing::info!(node, volume, "fenced the mount"),
+    }
+    Ok(())
+}
+
+/// Whether the pod runs on a mount that is fenced.
+pub(super) fn has_lost_mount(volumes: &[Volume], node: &str, user: &User) -> bool {
+    let is_in_force = |fence: &MountFence| fence.stage() != FenceStage::Remounted;
+    let mut own = volumes.iter().filter(|volume| user.shares.contains(&volume.name));
+    user.phase() == Some("Running") && own.any(|volume| volume.fence_of(node).is_some_and(is_in_force))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_running_pod_on_a_mount_that_is_still_fenced_has_lost_it() {
+        for (phase, node, stage, is_lost) in [
+            ("Running", "a", FenceStage::Begun, true),
+            ("Running", "a", FenceStage::Complete, true),
+            ("Running", "a", FenceStage::Remounted, false),
+            ("Running", "b", FenceStage::Complete, false),
+            ("Pending", "a", FenceStage::Complete, false),
+        ] {
+            let user: User = User {
+                pod: serde_json::from_value(json!({"status": {"phase": phase}})).unwrap(),
+                volumes: Vec::new(),
+                shares: vec!["files".to_owned()],
+                written_shares: Vec::new(),
+            };
+            let volume: Volume = Volume {
+                name: "files".to_owned(),
+                mount_fences: vec![MountFence {
+                    node: node.to_owned(),
+                    generation: 1,
+                    stage: stage.into(),
+                }],
+                ..Volume::default()
+            };
+            assert_eq!(
+                has_lost_mount(&[volume], "a", &user),
+                is_lost,
+                "{phase}, {node}, {stage:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! A node that is away: its plugin is being replaced, or it is cut off and fenced.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::vm::Kernel;
+use cairn_tests::{ClusterOptions, previous};
+
+use crate::kubelet::Kubelet;
+use crate::site::{Site, VOLUME, start_pod, with_site};
+use crate::writer::{self, longest_ms};
+
+/// The environment variable with the length of each absence in seconds, for the long form.
+const ABSENCE_S: &str = "CAIRN_ABSENCE_S";
+const PREVIOUS: &str = "previous-csi";
+
+/// The plugins of the file server and of a client stop together, as on a node that is both. Returns the longest waits of open files and of
+/// new opens, in seconds.
+fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) -> Result<[f64; 2]> {
+    writer::start(site, pods)?;
+    let node: usize = site.server()?;
+    site.signal_client(0, "TERM")?;
+    site.nodes[node].stop_driver()?;
+    sleep(absence);
+    let waits: [u32; 2] = [longest_ms(site, "write")?, longest_ms(site, "open")?];
+    ensure!(site.server()? != node, "the file server has not moved");
+    site.start_plugin(node)?;
+    // A rollback, the upgrade, and a crash.
+    for (program, signal) in [(PREVIOUS, "TERM"), ("cairn-csi", "KILL")] {
+        let stand_in: String = site.stand_in(0)?;
+        site.start_client(0, program)?;
+        site.end(&stand_in, "0")?;
+        longest_ms(site, "write")?;
+        site.signal_client(0, signal)?;
+    }
+    longest_ms(site, "write")?;
+    site.start_client(0, "cairn-csi")?;
+    longest_ms(site, "open")?;
+    site.end("$(cat /tmp/writer.pid)", "KILL")?;
+    Ok(waits.map(|wait| f64::from(wait) / 1e3))
+}
+
+fn fence(site: &Site<'_>) -> Result<()> {
+    site.cluster
+        .json(&["volume", "detach", VOLUME, "--mount", "client0", "--force"])
+        .map(drop)
+}
+
+/// A stopped plugin passes nothing on, like a node that is cut off.
+fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Duration) -> Result<()> {
+    let dir: PathBuf = old.target();
+    site.run(old, "echo old >draft; echo old >renamed; ls -l")?;
+    let holder: &str = "exec 3>written; flock 3; echo old >&3; : >/tmp/dirty; exec sleep 999";
+    site.background("holder", &format!("dash -c 'cd {}; {holder}'", dir.display()))?;
+    site.guest
+        .run("until [ -e /tmp/dirty ]; do sleep 0.1; done; kill -STOP $(cat /tmp/client0.pid)")?;
+    site.background("rename", &format!("mv {0}/draft {0}/renamed", dir.display()))?;
+    site.guest.run("kill -KILL $(cat /tmp/holder.pid)")?;
+
+    fence(site)?;
+    site.run(successor, "flock -n written true; echo new >written; echo new >renamed")?;
+    let starts: usize = site.starts();
+    fence(site)?;
+    sleep(absence);
+    site.guest.run("kill -CONT $(cat /tmp/client0.pid)")?;
+    for process in ["holder", "rename"] {
+        site.end(&format!("$(cat /tmp/{process}.pid)"), "0")?;
+    }
+    ensure!(
+        site.run(old, "echo late >written").is_err(),
+        "a fenced mount was written"
+    );
+
+    // The kubelet may start a pod there before it has unstaged the volume.
+    old.end_pod()?;
+    old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })?;
+    let found: String = site.run(old, "cat written renamed draft")?;
+    ensure!(found == "new\nnew\nold\n", "{found}");
+    ensure!(site.starts() == starts, "a repeated fence has caused a failover");
+
+    // The new mount can be fenced, too, and no earlier release may serve it.
+    fence(site)?;
+    ensure!(
+        site.run(old, "echo late >written").is_err(),
+        "the new mount was not fenced"
+    );
+    let attached = site
+        .cluster
+        .json(&["volume", "attach", VOLUME, "--client", "file-server.a", "--force"]);
+    let refusal: String = format!("{:#}", attached.err().context("an earlier file server was attached")?);
+    ensure!(refusal.contains("upgrade that plugin"), "{refusal}");
+    old.stop()
+}
+
+#[test]
+fn a_mount_outlives_its_plugin_and_changes_nothing_after_its_fence() -> Result<()> {
+    let absence: Duration = Duration::from_secs(std::env::var(ABSENCE_S).map_or(Ok(0), |seconds| seconds.parse())?);
+    let earlier: PathBuf = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PREVIOUS);
+    fs::copy(previous::binaries()?.csi, &earlier)?;
+    let programs: [&Path; 3] = [writer::program(), &earlier, Path::new("/usr/bin/flock")];
+    with_site(ClusterOptions::default(), Kernel::Newer, &programs, |site| {
+        site.cluster.create_volume(VOLUME, 64 << 20)?;
+        let mut pods: [Kubelet; 2] = [site.kubelet(0, VOLUME, "ext4")?, site.kubelet(1, VOLUME, "ext4")?];
+        pods[0].flags = vec!["nconnect=2".to_owned()];
+        pods.iter().try_for_each(start_pod)?;
+        let [files, opens]: [f64; 2] = replace_plugins(site, &pods, absence)?;
+        println!("a plugin away for {absence:?}: open files waited {files:.1} s, new opens {opens:.1} s");
+        fence_client(site, &pods, absence)
+    })
+}
