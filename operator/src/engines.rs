@@ -131,6 +131,7 @@ pub(crate) fn data_setting<'a>(configuration: &'a str, key: &str) -> Option<&'a 
         .split_once("[data]")?
         .1
         .lines()
+        .take_while(|line| !line.starts_with('['))
         .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
 }
 

@@ -53,7 +53,7 @@ pub struct Config {
     pub vault: Option<(SocketAddr, PathBuf)>,
     /// The NBD port.
     pub nbd: u16,
-    /// The iSCSI port, and the host that initiators are told.
+    /// The iSCSI port, and the host that initiators are told. A prefix instead of a host is the storage network.
     pub iscsi: Option<(u16, &'static str)>,
     /// The NBD unix socket.
     pub socket: PathBuf,
@@ -110,11 +110,11 @@ impl Config {
 
     fn write_frontends(&self, out: &mut String) -> std::fmt::Result {
         if let Some((port, host)) = self.iscsi {
-            writeln!(
-                out,
-                "\n[iscsi]\nlisten = \"{}\"\nadvertise = \"{host}:{port}\"",
-                self.at(port)
-            )?;
+            writeln!(out, "\n[iscsi]\nlisten = \"{}\"", self.at(port))?;
+            match host.contains('/') {
+                true => writeln!(out, "advertise = \"overridden.invalid:1\"\nnetwork = [\"{host}\"]")?,
+                false => writeln!(out, "advertise = \"{host}:{port}\"")?,
+            }
         }
         writeln!(
             out,

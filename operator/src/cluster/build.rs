@@ -143,13 +143,14 @@ fn configuration(settings: &Settings, surroundings: Surroundings<'_>) -> String 
         .map(|seconds| format!("usage_interval_s = {seconds}\n"))
         .collect();
     let tuned: String = tuning::top_level(&settings.engine);
-    let network: String = match &settings.replication_network[..] {
-        [] => String::new(),
-        all => format!("network = {}\n", json!(all)),
-    };
+    let [network, portals]: [String; 2] =
+        [&settings.replication_network, &settings.iscsi_network].map(|prefixes| match &prefixes[..] {
+            [] => String::new(),
+            all => format!("network = {}\n", json!(all)),
+        });
     let iscsi: String = settings
         .iscsi_port
-        .map(|port| format!("\n[iscsi]\nlisten = \"{any_address}:{port}\"\n"))
+        .map(|port| format!("\n[iscsi]\nlisten = \"{any_address}:{port}\"\n{portals}"))
         .unwrap_or_default();
     format!(
         r#"# Written by cairn-operator. CAIRN_NODE_NAME and CAIRN_HOST complete it.
@@ -315,6 +316,17 @@ mod tests {
         let container = &pod.spec.unwrap().containers[0];
         assert_eq!(container.image.as_deref(), Some("cairn:1"));
         assert!(container.liveness_probe.is_none());
+        (settings.iscsi_port, settings.iscsi_network) = (Some(3260), vec!["10.2.0.0/24".to_owned()]);
+        let with_portals: Value = template(&settings, closed).unwrap();
+        let written: &str = with_portals["metadata"]["annotations"][CONFIG_ANNOTATION]
+            .as_str()
+            .unwrap();
+        assert!(written.contains(":3260\"\nnetwork = [\"10.2.0.0/24\"]\n"), "{written}");
+        assert_eq!(
+            crate::engines::network_in(written),
+            None,
+            "it is no replication network"
+        );
     }
 
     #[test]

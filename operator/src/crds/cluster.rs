@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{EngineSpec, FailoverSpec};
 
+/// An IPv4 or IPv6 prefix.
+const PREFIX: &str = r"^(([0-9]{1,3}\.){3}[0-9]{1,3}/([12]?[0-9]|3[0-2])|[0-9a-fA-F]*:[0-9a-fA-F:]+/[0-9]{1,3})$";
+
 /// A cluster of storage engines, one on each node. Deleting this object removes neither data nor the engines' membership.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
@@ -83,6 +86,18 @@ pub(crate) struct StorageClusterSpec {
     #[x_kube(validation = Rule::new("self >= 1 && self <= 65535 && !(self in [7400, 7401, 7402])")
         .message("iscsiPort must be 1 to 65535, and none of the engines' ports 7400 to 7402"))]
     pub(crate) iscsi_port: Option<i32>,
+    /// Prefixes of a storage network for iSCSI portals. A node without an address in one of them serves no iSCSI.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 16),
+        inner(
+            length(max = 43),
+            regex(
+                pattern = PREFIX
+            )
+        )
+    )]
+    pub(crate) iscsi_network: Vec<String>,
     /// Prefixes of a network for replication, such as 10.1.0.0/24. Every node needs an address in one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
@@ -90,7 +105,7 @@ pub(crate) struct StorageClusterSpec {
         inner(
             length(max = 43),
             regex(
-                pattern = r"^(([0-9]{1,3}\.){3}[0-9]{1,3}/([12]?[0-9]|3[0-2])|[0-9a-fA-F]*:[0-9a-fA-F:]+/[0-9]{1,3})$"
+                pattern = PREFIX
             )
         )
     )]
@@ -196,6 +211,7 @@ impl Default for StorageClusterSpec {
             encryption: None,
             tracing_endpoint: None,
             iscsi_port: None,
+            iscsi_network: Vec::new(),
             replication_network: Vec::new(),
             pause_upgrade_after: None,
             usage_interval_seconds: None,

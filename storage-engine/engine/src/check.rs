@@ -31,6 +31,7 @@ pub fn problems(config: &Config) -> Vec<String> {
         problems.push(error.to_string());
     }
     problems.extend(config.replication_address().err().map(|error| error.to_string()));
+    problems.extend(config.portal_address().err().map(|error| error.to_string()));
     problems.extend(keys(config));
     problems.extend(disks(config));
     if !is_running(&config.data_dir) {

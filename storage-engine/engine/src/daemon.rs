@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,21 +146,22 @@ impl Listeners {
         })
     }
 
-    /// What others are told: what is configured, else where the listener really is (port 0 picks one).
-    fn addresses(&self, config: &Config) -> Addresses {
-        let told = |listener: Option<&TcpListener>, advertise: &Option<String>| {
+    /// What others are told: the address in a listener's network, else what is configured, else where it really is (port 0 picks one).
+    fn addresses(&self, config: &Config, replication: Option<IpAddr>, portal: Option<IpAddr>) -> Addresses {
+        let told = |listener: Option<&TcpListener>, own: Option<IpAddr>, advertise: &Option<String>| {
             let bound = listener.and_then(|listener| listener.local_addr().ok());
-            match bound {
-                Some(bound) if advertise.is_none() && config.host.is_none() => bound.to_string(),
-                Some(bound) => config.told(bound.port(), advertise.as_deref()),
-                None => String::new(),
+            match (bound, own) {
+                (Some(bound), Some(own)) => SocketAddr::new(own, bound.port()).to_string(),
+                (Some(bound), None) if advertise.is_none() && config.host.is_none() => bound.to_string(),
+                (Some(bound), None) => config.told(bound.port(), advertise.as_deref()),
+                (None, _) => String::new(),
             }
         };
         Addresses {
-            control: told(Some(&self.control), &config.control.advertise),
-            data: told(Some(&self.data), &config.data.advertise),
-            nbd: told(self.nbd.as_ref(), &config.nbd.advertise),
-            iscsi: told(self.iscsi.as_ref(), &config.iscsi.advertise),
+            control: told(Some(&self.control), None, &config.control.advertise),
+            data: told(Some(&self.data), replication, &config.data.advertise),
+            nbd: told(self.nbd.as_ref(), None, &config.nbd.advertise),
+            iscsi: told(self.iscsi.as_ref(), portal, &config.iscsi.advertise),
             nbd_socket: self
                 .nbd_socket
                 .as_ref()
@@ -206,16 +207,17 @@ pub async fn run(
 ) -> Result<(), DaemonError> {
     let _lock = identity::lock(&config.data_dir)?;
     limits::raise_descriptors(&mut config);
+    // Not every node is in the storage network, and a wrong prefix must stop no engine.
+    let portal: Option<IpAddr> = config.portal_address().unwrap_or_else(|error| {
+        tracing::warn!(%error, "this engine serves no iSCSI");
+        config.iscsi.listen = None;
+        None
+    });
     let listeners = Listeners::open(&config).await?;
     let sockets = [&listeners.nbd_socket, &listeners.control_socket];
     let socket_paths: Vec<PathBuf> = sockets.into_iter().flatten().map(|(_, path)| path.clone()).collect();
     let (fatal_sender, mut fatal) = mpsc::channel(4);
-    let mut addresses: Addresses = listeners.addresses(&config);
-    if let Some(own) = config.replication_address()?
-        && let Ok(bound) = listeners.data.local_addr()
-    {
-        addresses.data = SocketAddr::new(own, bound.port()).to_string();
-    }
+    let addresses: Addresses = listeners.addresses(&config, config.replication_address()?, portal);
     let (engine, events) = assemble(config, backend, addresses, fatal_sender.clone())?;
     crate::peers::traffic::resume(&engine);
     let result = async {

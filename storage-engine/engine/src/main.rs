@@ -124,6 +124,7 @@ fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
 fn check_network(args: &Args) -> ExitCode {
     let listen: Option<SocketAddr> = args.data_listen.as_ref().and_then(|text| text.parse().ok());
     match address_in(
+        "data.network",
         &args.check_network,
         listen.map_or(Ipv6Addr::UNSPECIFIED.into(), |own| own.ip()),
     ) {

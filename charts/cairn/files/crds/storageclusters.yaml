@@ -316,6 +316,14 @@ spec:
                   items:
                     type: string
                   type: array
+                iscsiNetwork:
+                  description: Prefixes of a storage network for iSCSI portals. A node without an address in one of them serves no iSCSI.
+                  items:
+                    maxLength: 43
+                    pattern: ^(([0-9]{1,3}\.){3}[0-9]{1,3}/([12]?[0-9]|3[0-2])|[0-9a-fA-F]*:[0-9a-fA-F:]+/[0-9]{1,3})$
+                    type: string
+                  maxItems: 16
+                  type: array
                 iscsiPort:
                   description: The port on which engines serve iSCSI, usually 3260. iSCSI is off by default. A Volume's `iscsi` field exports it.
                   format: int32

@@ -176,7 +176,7 @@ fn data(file: super::file::FileData) -> Result<DataConfig, ConfigError> {
     Ok(DataConfig {
         listen: address("data.listen", file.listen.as_deref().unwrap_or(DATA_LISTEN))?,
         advertise: optional_told("data.advertise", file.advertise)?,
-        network: super::network::prefixes(file.network)?,
+        network: super::network::prefixes("data.network", file.network)?,
     })
 }
 
@@ -184,6 +184,7 @@ fn iscsi(file: FileIscsi) -> Result<IscsiConfig, ConfigError> {
     Ok(IscsiConfig {
         listen: optional_address("iscsi.listen", file.listen.as_deref())?,
         advertise: optional_told("iscsi.advertise", file.advertise)?,
+        network: super::network::prefixes("iscsi.network", file.network)?,
     })
 }
 

@@ -166,6 +166,9 @@ pub struct FileIscsi {
     pub listen: Option<String>,
     /// The address that initiators are told; `listen` if absent.
     pub advertise: Option<String>,
+    /// Prefixes of the storage network.
+    #[serde(default)]
+    pub network: Vec<String>,
 }
 
 /// `[nbd]`

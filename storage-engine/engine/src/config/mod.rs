@@ -157,6 +157,8 @@ pub struct IscsiConfig {
     pub listen: Option<SocketAddr>,
     /// What initiators are told; the bound address if none.
     pub advertise: Option<String>,
+    /// Prefixes of the storage network. They override `advertise`.
+    pub network: Vec<ipnet::IpNet>,
 }
 
 /// TLS of the NBD server.

@@ -72,7 +72,7 @@ impl Listener {
                 Self::Control => config.control.advertise.is_some(),
                 Self::Data => config.data.advertise.is_some() || !config.data.network.is_empty(),
                 Self::Nbd => config.nbd.advertise.is_some(),
-                Self::Iscsi => config.iscsi.advertise.is_some(),
+                Self::Iscsi => config.iscsi.advertise.is_some() || !config.iscsi.network.is_empty(),
                 Self::Metrics => true,
             }
     }
@@ -128,17 +128,12 @@ pub(super) fn check_network(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-pub(super) fn prefixes(texts: Vec<String>) -> Result<Vec<IpNet>, ConfigError> {
+pub(super) fn prefixes(key: &str, texts: Vec<String>) -> Result<Vec<IpNet>, ConfigError> {
     texts
         .into_iter()
         .map(|text| {
-            text.parse().map_err(|_| {
-                invalid(
-                    "data.network",
-                    text,
-                    "write a prefix such as 10.1.0.0/24 or fd00:1::/64",
-                )
-            })
+            text.parse()
+                .map_err(|_| invalid(key, text, "write a prefix such as 10.1.0.0/24 or fd00:1::/64"))
         })
         .collect()
 }
@@ -147,7 +142,15 @@ impl Config {
     /// This machine's address in the replication network, if one is set.
     pub(crate) fn replication_address(&self) -> Result<Option<IpAddr>, ConfigError> {
         (!self.data.network.is_empty())
-            .then(|| address_in(&self.data.network, self.data.listen.ip()))
+            .then(|| address_in("data.network", &self.data.network, self.data.listen.ip()))
+            .transpose()
+    }
+
+    /// This machine's address in the storage network, if it serves iSCSI in one.
+    pub(crate) fn portal_address(&self) -> Result<Option<IpAddr>, ConfigError> {
+        let listen: Option<SocketAddr> = self.iscsi.listen.filter(|_| !self.iscsi.network.is_empty());
+        listen
+            .map(|listen| address_in("iscsi.network", &self.iscsi.network, listen.ip()))
             .transpose()
     }
 }
@@ -155,8 +158,8 @@ impl Config {
 /// This machine's first address in these networks that reaches a listener on `listen`.
 ///
 /// # Errors
-/// If it has none.
-pub fn address_in(networks: &[IpNet], listen: IpAddr) -> Result<IpAddr, ConfigError> {
+/// If it has none. The error names the setting `key`.
+pub fn address_in(key: &str, networks: &[IpNet], listen: IpAddr) -> Result<IpAddr, ConfigError> {
     let addresses = nix::ifaddrs::getifaddrs()
         .into_iter()
         .flatten()
@@ -174,6 +177,6 @@ pub fn address_in(networks: &[IpNet], listen: IpAddr) -> Result<IpAddr, ConfigEr
         .iter()
         .find_map(|prefix| own.iter().filter(is_heard).find(|own| prefix.contains(*own)));
     found.copied().ok_or_else(|| {
-            invalid("data.network", format!("{networks:?}"), format!("this machine has the addresses {own:?} and listens on {listen}: give it an address in that network, or correct the prefix"))
+            invalid(key, format!("{networks:?}"), format!("this machine has the addresses {own:?} and listens on {listen}: give it an address in that network, or correct the prefix"))
         })
 }
