@@ -1,14 +1,15 @@
 # Unpacks packages for the architecture $2, with what they depend on, into $1: from this machine's sources, and without running any of them.
 # $3 is a release of Debian, with its backports, or empty for this machine's.
-root=$1 architecture=$2 release=$3 apt=$1.apt sources=()
-shift 3
+# $4 is an archive of earlier packages, for a backport that those sources no longer have.
+root=$1 architecture=$2 release=$3 archive=$4 apt=$1.apt sources=() keys=/usr/share/keyrings/debian-archive-keyring.gpg
+shift 4
 rm -rf "$root" "$apt/archives"
 mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$root/var/lib/dpkg/info"
 : >"$apt/status"
 if [[ -n $release ]]; then
     own=$(. /etc/os-release && echo "$VERSION_CODENAME")
     apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' | sort -u |
-        sed -En "s,(.*) $own(-security)?\$,deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \1 $release\2 main,p" |
+        sed -En "s,(.*) $own(-security)?\$,deb [signed-by=$keys] \1 $release\2 main,p" |
         sed -n "p; s, $release , $release-backports ,p" >"$apt/sources.list"
     sources=(-o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- -t "$release-backports")
 fi
@@ -18,7 +19,13 @@ get() {
 }
 # A source that is not Debian's may lack the architecture; a package that is missing is named below.
 get update || true
-get install --download-only --no-install-recommends -y "$@"
+download() { get install --download-only --no-install-recommends -y "$@"; }
+download "$@" || {
+    [[ -n $release ]]
+    echo "deb [signed-by=$keys check-valid-until=no] $archive $release-backports main" >>"$apt/sources.list"
+    get update || true
+    download "$@"
+}
 for dir in bin sbin lib lib64; do mkdir -p "$root/usr/$dir" && ln -s "usr/$dir" "$root/$dir"; done
 for package in "$apt"/archives/*.deb; do
     # As much of dpkg's database as tells whose a file is.

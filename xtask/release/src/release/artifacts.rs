@@ -89,12 +89,7 @@ fn write_images(
             ["debian", "sidecars", "ganesha"].map(|name| work.join(format!("{name}-{architecture}")));
         let system = System::unpack(&debian, architecture, &image::PACKAGES.map(|package| package.name))?;
         go::build_sidecars(&source.dir, architecture, &sidecars)?;
-        debian::unpack(
-            &ganesha,
-            architecture,
-            debian::GANESHA_RELEASE,
-            &debian::GANESHA_PACKAGES,
-        )?;
+        debian::unpack_ganesha(&ganesha, architecture)?;
         progress::during(&format!("the images for {architecture}"), |_| {
             let (mut image, inventory) = image::assemble(&Parts {
                 system: &system,
