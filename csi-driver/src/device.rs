@@ -480,9 +480,17 @@ impl Devices {
         if is_fenced {
             return Ok(());
         }
+        let volume: &str = &plan.volume;
+        let fence: String = match plan.attachment.is_reader() {
+            true => String::new(),
+            false => format!(
+                ", or fence it with `cairn volume detach {volume} --client {}`",
+                self.client
+            ),
+        };
         Err(Status::unavailable(format!(
-            "volume {0} is still in use: {opener} has {1} open. End that process, or fence it with `cairn volume detach {0} --force`",
-            plan.volume, status.device
+            "volume {volume} is still in use: {opener} has {} open. End that process{fence}",
+            status.device
         )))
     }
 

@@ -53,6 +53,9 @@ pub struct VolumeView {
     /// The nodes whose NFS mount is fenced, and that have not mounted it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fenced_mounts: Vec<String>,
+    /// Those whose fence has only begun. They can write until the next failover, and must be fenced again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub incomplete_fences: Vec<String>,
     /// Its replicas that are being rebuilt or moved, or that catch up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rebuilds: Vec<RebuildView>,
@@ -234,6 +237,11 @@ pub struct CatchUpView {
     pub percent: u64,
 }
 
+fn fences_at(volume: &control::Volume, stage: control::FenceStage) -> Vec<String> {
+    let fences = volume.mount_fences.iter().filter(|fence| fence.stage() == stage);
+    fences.map(|fence| fence.node.clone()).collect()
+}
+
 impl VolumeView {
     /// From the API's answer; `names` gives nodes their names.
     pub fn new(volume: &control::Volume, names: &NodeNames) -> Self {
@@ -269,12 +277,8 @@ impl VolumeView {
             terms: super::TermsView::new(volume),
             rebuilds: RebuildView::all(volume),
             shared_with: volume.shared_with.clone(),
-            fenced_mounts: volume
-                .mount_fences
-                .iter()
-                .filter(|fence| fence.stage() == control::FenceStage::Complete)
-                .map(|fence| fence.node.clone())
-                .collect(),
+            fenced_mounts: fences_at(volume, control::FenceStage::Complete),
+            incomplete_fences: fences_at(volume, control::FenceStage::Begun),
             iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume
                 .replicas
@@ -460,6 +464,7 @@ impl View for VolumeView {
         pairs.extend(self.lost.as_ref().map(|lost| ("Lost blocks", lost.summary())));
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
         pairs.extend(non_empty(&self.fenced_mounts.join(", ")).map(|nodes| ("Fenced mounts", nodes)));
+        pairs.extend(non_empty(&self.incomplete_fences.join(", ")).map(|nodes| ("Incomplete fences", nodes)));
         pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
         pairs.extend(self.terms.pairs());
         pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));

@@ -272,12 +272,14 @@ impl Node for NodeService {
         }
         let staging = path("staging target path", &request.staging_target_path)?;
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
-        let shares: Option<Arc<Shares>> = self.shares_of(&id);
+        // A mount that could not be replaced for this pod is gone.
+        let is_share: bool = wanted.is_shared_filesystem(&request.volume_context) && !devices.is_known(&id);
+        let shares: Option<Arc<Shares>> = self.shares.clone().filter(|shares| is_share || shares.has(&id));
         crate::points::before_pod(&self.engines, &request, shares.is_some()).await?;
         let work = async move {
             match shares {
                 Some(shares) => {
-                    if shares.is_spent(&request.volume_id, &staging)? {
+                    if !shares.has(&request.volume_id) || shares.is_spent(&request.volume_id, &staging)? {
                         let staged: Use = staged_use(request.volume_capability.as_ref(), &request.publish_context)?;
                         Arc::clone(&shares)
                             .stage(

@@ -34,6 +34,13 @@ pub(super) struct NodeView {
     pub(super) is_lost: bool,
 }
 
+impl NodeView {
+    /// Whether its kubelet renews its lease, and so ends the pods that are deleted.
+    pub(super) fn has_kubelet(&self) -> bool {
+        self.lease_age < LEASE_AGE_MIN
+    }
+}
+
 /// What to do about a node. Pods of a living engine are left alone until Kubernetes itself ends them: they work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
@@ -82,10 +89,7 @@ fn about(node: &NodeView, is_bearable: bool, patience: Option<Duration>) -> Deci
     let exceeds = |time: Duration, least: Duration| patience.is_some_and(|more| time >= least + more);
     let is_dead = node.silent_for.is_some_and(|time| exceeds(time, SILENCE_MIN))
         && (exceeds(node.lease_age, LEASE_AGE_MIN) || exceeds(node.isolated_for, SILENCE_MIN));
-    let is_back = node.silent_for.is_none()
-        && node.is_ready
-        && node.lease_age < LEASE_AGE_MIN
-        && node.heard_for >= RETURN_TIME_MIN;
+    let is_back = node.silent_for.is_none() && node.is_ready && node.has_kubelet() && node.heard_for >= RETURN_TIME_MIN;
     match (node.is_fenced, is_dead, is_back) {
         (_, true, _) if is_bearable => Decision::Fence,
         (true, false, true) => Decision::Return,

@@ -17,7 +17,7 @@ use tonic::Response;
 
 use super::shares;
 use super::taint::{TAINT, is_fenced};
-use super::users::{User, deletable, stuck, users};
+use super::users::{User, deletable, of_isolated, stuck, users};
 use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
 
@@ -36,7 +36,10 @@ pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -
     }
     change_taint(context, name, true).await?;
     forget_attachments(context, name).await?;
-    let users: Vec<User> = users(&context.client, name).await?;
+    let mut users: Vec<User> = users(&context.client, name).await?;
+    if seen.nodes.iter().any(|node| node.name == name && node.has_kubelet()) {
+        users = of_isolated(users);
+    }
     failures.extend(shares::fence(context, seen, name, &Vec::from_iter(&users)).await);
     for user in deletable(users.iter(), &failures) {
         delete(context, name, &user.pod, Some(0)).await?;
@@ -131,7 +134,14 @@ pub(super) async fn at_once<T>(volumes: &[String], work: impl AsyncFn(String) ->
 /// Lets pods go to a node again. Pods that an incomplete failover has left with a fenced mount are ended: they could never recover.
 pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
     for user in users(&context.client, name).await? {
-        if shares::has_lost_mount(&seen.volumes, name, &user) {
+        let lost: Vec<&str> = shares::lost_mounts(&seen.volumes, name, &user);
+        // Otherwise its successor would get the same mount, which works until the next failover.
+        for volume in &lost {
+            if let Err(error) = shares::fence_one(context, seen, name, volume).await {
+                tracing::warn!(%error, "a fence stays incomplete");
+            }
+        }
+        if !lost.is_empty() {
             delete(context, name, &user.pod, None).await?;
         }
     }

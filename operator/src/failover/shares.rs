@@ -37,7 +37,12 @@ pub(super) async fn fence(
     failures
 }
 
-async fn fence_one(context: &Context, seen: &ObservedNodes, node: &str, volume: &str) -> Result<(), Failure> {
+pub(super) async fn fence_one(
+    context: &Context,
+    seen: &ObservedNodes,
+    node: &str,
+    volume: &str,
+) -> Result<(), Failure> {
     let doing: String = format!("the mount of volume '{volume}' on {node} could not be fenced");
     // The fence would only begin, and end the mount of a node that may return before the quorum does.
     if seen
@@ -68,11 +73,14 @@ async fn fence_one(context: &Context, seen: &ObservedNodes, node: &str, volume: 
     Ok(())
 }
 
-/// Whether the pod runs on a mount that is fenced.
-pub(super) fn has_lost_mount(volumes: &[Volume], node: &str, user: &User) -> bool {
+/// The volumes whose fenced mounts the pod runs on.
+pub(super) fn lost_mounts<'a>(volumes: &'a [Volume], node: &str, user: &User) -> Vec<&'a str> {
     let is_in_force = |fence: &MountFence| fence.stage() != FenceStage::Remounted;
-    let mut own = volumes.iter().filter(|volume| user.shares.contains(&volume.name));
-    user.phase() == Some("Running") && own.any(|volume| volume.fence_of(node).is_some_and(is_in_force))
+    let own = volumes
+        .iter()
+        .filter(|volume| user.runs() && user.shares.contains(&volume.name));
+    let lost = own.filter(|volume| volume.fence_of(node).is_some_and(is_in_force));
+    lost.map(|volume| volume.name.as_str()).collect()
 }
 
 #[cfg(test)]
@@ -106,7 +114,7 @@ mod tests {
                 ..Volume::default()
             };
             assert_eq!(
-                has_lost_mount(&[volume], "a", &user),
+                !lost_mounts(&[volume], "a", &user).is_empty(),
                 is_lost,
                 "{phase}, {node}, {stage:?}"
             );

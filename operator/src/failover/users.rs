@@ -3,6 +3,8 @@
 //! Deleting a pod starts its successor, so the pod must be unable to write by then. That includes shared filesystems: a node that was only
 //! cut off would flush old pages over the successor's files when it returns.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{PersistentVolumeSpec, Pod, Volume};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
@@ -30,7 +32,18 @@ impl User {
         self.volumes.iter().chain(&self.written_shares)
     }
 
-    pub(super) fn phase(&self) -> Option<&str> {
+    /// Whether a container of it was running at its kubelet's last report.
+    pub(super) fn runs(&self) -> bool {
+        let mut first = self
+            .pod
+            .status
+            .iter()
+            .flat_map(|status| status.init_container_statuses.iter().flatten());
+        self.phase() == Some("Running")
+            || first.any(|own| own.state.as_ref().is_some_and(|state| state.running.is_some()))
+    }
+
+    fn phase(&self) -> Option<&str> {
         self.pod.status.as_ref()?.phase.as_deref()
     }
 }
@@ -110,6 +123,19 @@ fn is_writable(pod: &Pod, volume: &Volume) -> bool {
             .flatten()
             .flatten()
             .any(|mount| mount.name == volume.name && mount.read_only != Some(true))
+}
+
+/// Of a node that has lost only its replication network: the pods to delete. Its mounts of shared filesystems work, and so would those of
+/// pods that return to it, so each further fence would only interrupt the other nodes. A mount is fenced for a running pod that has lost
+/// an attached volume, and then all its pods go.
+pub(super) fn of_isolated(users: Vec<User>) -> Vec<User> {
+    let lost = users.iter().filter(|user| !user.volumes.is_empty() && user.runs());
+    let fenced: BTreeSet<String> = lost.flat_map(|user| user.written_shares.clone()).collect();
+    let limit = |mut user: User| {
+        user.written_shares.retain(|share| fenced.contains(share));
+        (!user.volumes.is_empty() || user.shares.iter().any(|share| fenced.contains(share))).then_some(user)
+    };
+    users.into_iter().filter_map(limit).collect()
 }
 
 /// The pods that can write to no volume whose fence has failed.
@@ -239,6 +265,23 @@ mod tests {
             names(&deletable(users.iter(), &failures)),
             ["job", "guest", "reader", "mounter"]
         );
+    }
+
+    #[tokio::test]
+    async fn on_an_isolated_node_only_a_running_pod_with_an_attached_volume_causes_a_fence() {
+        for (phase, deleted, fenced) in [("Running", &["db", "logs"][..], 2), ("Pending", &["db"], 0)] {
+            let mut pods: [Value; 3] = [
+                pod("db", &["v", "share"]),
+                pod("logs", &["share"]),
+                pod("web", &["static"]),
+            ];
+            for (pod, phase) in pods.iter_mut().zip([phase, "Running", "Running"]) {
+                pod["status"] = json!({"phase": phase});
+            }
+            let users: Vec<User> = of_isolated(users_among(pods.into()).await);
+            assert_eq!(names(&Vec::from_iter(&users)), deleted);
+            assert_eq!(users.iter().flat_map(|user| &user.written_shares).count(), fenced);
+        }
     }
 
     #[tokio::test]

@@ -42,7 +42,11 @@ fn an_open_device_outlives_its_pod_until_it_is_closed_or_fenced() -> Result<()> 
         let (guest, mut block): (File, [u8; 4096]) = (open(&pod)?, [0; 4096]);
         guest.read_exact_at(&mut block, 0)?;
         ensure!(block == [2; 4096]);
-        cluster.json(&["volume", "detach", "disk", "--force"])?;
+        ensure!(
+            refusal.contains("cairn volume detach disk --client node-1"),
+            "{refusal}"
+        );
+        cluster.json(&["volume", "detach", "disk", "--client", "node-1"])?;
         pod.stop()?;
         ensure!(write(&guest, 3).is_err(), "a fenced device was written");
         Ok(())

@@ -28,19 +28,35 @@ fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) 
     let waits: [u32; 2] = [longest_ms(site, "write")?, longest_ms(site, "open")?];
     ensure!(site.server()? != node, "the file server has not moved");
     site.start_plugin(node)?;
-    // A rollback, the upgrade, and a crash.
-    for (program, signal) in [(PREVIOUS, "TERM"), ("cairn-csi", "KILL")] {
-        let stand_in: String = site.stand_in(0)?;
-        site.start_client(0, program)?;
-        site.end(&stand_in, "0")?;
-        longest_ms(site, "write")?;
-        site.signal_client(0, signal)?;
-    }
+    // A rollback, and the upgrade.
+    let stand_in: String = site.stand_in(0)?;
+    site.start_client(0, PREVIOUS)?;
+    site.end(&stand_in, "0")?;
     longest_ms(site, "write")?;
+    site.signal_client(0, "TERM")?;
     site.start_client(0, "cairn-csi")?;
-    longest_ms(site, "open")?;
+    lose_engines(site)?;
     site.end("$(cat /tmp/writer.pid)", "KILL")?;
     Ok(waits.map(|wait| f64::from(wait) / 1e3))
+}
+
+/// The plugins of the file server and of a client are killed while their engines are down.
+fn lose_engines(site: &mut Site<'_>) -> Result<()> {
+    let node: usize = site.server()?;
+    site.cluster.engines[node].kill()?;
+    longest_ms(site, "write")?;
+    // This returns only when no thread of the plugin waits for the volume.
+    site.nodes[node].kill_driver()?;
+    site.cluster.engines[node].start()?;
+    site.start_plugin(node)?;
+    site.cluster.wait_ready()?;
+    site.cluster.engines[0].kill()?;
+    site.signal_client(0, "KILL")?;
+    longest_ms(site, "write")?;
+    site.cluster.engines[0].start()?;
+    site.cluster.wait_ready()?;
+    site.start_client(0, "cairn-csi")?;
+    longest_ms(site, "open").map(drop)
 }
 
 fn fence(site: &Site<'_>) -> Result<()> {
@@ -76,6 +92,11 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
 
     // The kubelet may start a pod there before it has unstaged the volume.
     old.end_pod()?;
+    let mut mistaken: Kubelet = site.kubelet(0, VOLUME, "ext4")?;
+    mistaken.flags = vec!["rsize=x".to_owned()];
+    let mistaken: &Kubelet = &mistaken;
+    let published = mistaken.ask(|mut driver| async move { driver.node_publish_volume(mistaken.publish()).await });
+    ensure!(published.is_err(), "the volume was mounted with a wrong option");
     old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })?;
     let found: String = site.run(old, "cat written renamed draft")?;
     ensure!(found == "new\nnew\nold\n", "{found}");

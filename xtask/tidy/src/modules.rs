@@ -161,7 +161,7 @@ const CSI_DRIVER_ROWS: Rows = &[
         "sector",
     ],
     &["compat", "modules", "mounts"],
-    &["capability", "device_nodes"],
+    &["capability", "device_nodes", "openers"],
     &["attach", "condition", "identity", "points", "settings", "topology"],
     &["controller", "health", "keeper", "kubelet"],
     &["device", "freezer", "registration"],

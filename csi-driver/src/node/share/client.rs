@@ -28,6 +28,7 @@ const PLAN: &str = "plan.json";
 /// The file by which an administrator ends a mount.
 const ABORT: &str = "abort";
 const NETWORK: &str = "network";
+const SERVERS: &str = "servers.json";
 /// How long each step of a request waits for a file server. The kubelet waits two minutes.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -113,13 +114,19 @@ impl Clients {
     }
 
     async fn forward(&self, network: Network, plan: &Plan) -> io::Result<Arc<Forwarder>> {
-        let route: Route = Route::new(Arc::clone(&self.peers), plan.spec.clone(), plan.generation);
+        let dir: PathBuf = self.dir.join(&plan.spec.volume);
+        let route: Route = Route::new(
+            Arc::clone(&self.peers),
+            plan.spec.clone(),
+            plan.generation,
+            dir.join(SERVERS),
+        );
         let connections_max: Option<usize> = match self.host {
             Host::Plugin => None,
             Host::StandIn => mounts::at(&plan.staging)?.as_ref().map(connections),
         };
-        let abort_file: PathBuf = self.dir.join(&plan.spec.volume).join(ABORT);
-        let forwarder: Arc<Forwarder> = Forwarder::start(network, route, plan, abort_file, connections_max).await?;
+        let forwarder: Arc<Forwarder> =
+            Forwarder::start(network, route, plan, dir.join(ABORT), connections_max).await?;
         self.forwarders()
             .insert(plan.spec.volume.clone(), Arc::clone(&forwarder));
         Ok(forwarder)

@@ -158,10 +158,9 @@ impl Forwarder {
     /// The kernel uses its connections in turn, and opens each only when it needs it.
     async fn renew(self: Arc<Self>, staging: PathBuf) {
         while !self.is_aborted() {
-            for _ in 0..self.connections_max.unwrap_or(1) {
-                let path: PathBuf = staging.clone();
-                let _ = on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)).await;
-            }
+            let paths = std::iter::repeat_n(staging.clone(), self.connections_max.unwrap_or(1));
+            let calls = paths.map(|path| on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)));
+            JoinSet::from_iter(calls).join_all().await;
             let _ = timeout(RENEWAL, self.probed.notified()).await;
         }
     }

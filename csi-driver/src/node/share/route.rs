@@ -2,10 +2,12 @@
 //!
 //! The last server is asked first, then the volume's holder, its leader and its other replicas. That list is refreshed in the
 //! background, so a failover waits neither for this node's engine nor for its survey of a dead node. If none of their plugins runs, a node
-//! without a replica serves.
+//! without a replica serves. The list is also stored with the mount, for a process that resumes it while the engine is down.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +37,8 @@ pub(super) struct Route {
     spec: Spec,
     /// Of the mount.
     generation: u64,
+    /// Has the last server, and the other preferred candidates.
+    file: PathBuf,
     /// Locked during a search.
     known: Mutex<Known>,
     /// Why each node has failed in the current search.
@@ -55,12 +59,15 @@ struct Candidates {
 }
 
 impl Route {
-    pub(super) fn new(peers: Arc<Peers>, spec: Spec, generation: u64) -> Self {
+    pub(super) fn new(peers: Arc<Peers>, spec: Spec, generation: u64, file: PathBuf) -> Self {
+        let mut known: Known = Known::default();
+        known.candidates.preferred = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
         Self {
             peers,
             spec,
             generation,
-            known: Mutex::default(),
+            file,
+            known: Mutex::new(known),
             problems: watch::Sender::default(),
         }
     }
@@ -105,6 +112,13 @@ impl Route {
         }
     }
 
+    /// Without the file, the next search waits for the engine.
+    fn store(&self, server: &Peer, candidates: &[Peer]) {
+        let others = candidates.iter().filter(|other| other.name != server.name);
+        let list: Vec<&Peer> = [server].into_iter().chain(others).collect();
+        let _ = serde_json::to_vec(&list).map(|json| fs::write(&self.file, json));
+    }
+
     /// Searches until a node serves the volume.
     pub(super) async fn connect(&self) -> Result<(Peer, Box<dyn Stream>), Fenced> {
         let (mut known, start) = (self.known.lock().await, Instant::now());
@@ -147,6 +161,7 @@ impl Route {
                         );
                         self.problems.send_modify(BTreeMap::clear);
                         known.server = Some(peer.clone());
+                        self.store(&peer, &known.candidates.preferred);
                         return Ok((peer, stream));
                     }
                     Err(error) => {

@@ -16,7 +16,7 @@ use cairn_api::client::FILE_SERVER_PREFIX;
 use cairn_api::control::{MountFence, Volume};
 use tokio::process::Child;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::admission::Admissions;
@@ -40,8 +40,6 @@ const STALL_MAX: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Between two questions to the volume's keeper.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
-/// A failover waits no longer for the volume's fences, which only shorten the grace period.
-const FENCES_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Each connection of a client holds a receiver of it.
 #[derive(Debug, Clone)]
@@ -159,6 +157,9 @@ impl Servers {
             true => State::GaveUp(reason),
             false => State::Stopped(reason),
         });
+        if has_served && is_fault {
+            self.disconnect(&spec.volume).await;
+        }
         self.release(spec.volume).await;
     }
 
@@ -206,12 +207,9 @@ impl Servers {
 
     /// The nodes that may have mounted the volume, and their fences.
     async fn clients(&self, volume: &str) -> Result<(Vec<Peer>, Vec<MountFence>), Status> {
-        let (nodes, found) = tokio::join!(
-            self.peers.all(),
-            timeout(FENCES_TIME_MAX, self.peers.engines.volume(volume))
-        );
-        let found: Option<Volume> = found.ok().and_then(Result::ok);
-        Ok((nodes?, found.unwrap_or_default().mount_fences))
+        let (nodes, found): (Vec<Peer>, Volume) =
+            tokio::try_join!(self.peers.all(), self.peers.engines.volume(volume))?;
+        Ok((nodes, found.mount_fences))
     }
 
     async fn stage(&self, spec: Spec) -> Result<(), Status> {
@@ -309,6 +307,17 @@ impl Servers {
             }
         }
         format!("a write has waited for {} s", start.elapsed().as_secs())
+    }
+
+    /// Fails the volume's pending I/O, as a crash would. A thread that waited for it would keep this process and its ports from ending.
+    async fn disconnect(&self, volume: &str) {
+        let (node, id): (NodeService, String) = (self.backing.clone(), volume.to_owned());
+        // Without an engine only the detachment fails, and that is repeated.
+        let _ = self
+            .backing
+            .busy
+            .run(volume, async move { node.devices.close(&id).await })
+            .await;
     }
 
     async fn release(self: Arc<Self>, name: String) {

@@ -95,7 +95,8 @@ pub(super) async fn check_server(
     };
     let current: Option<Arc<Catalogue>> = route::current_catalogue(engine).await.ok();
     let newest: Option<&VolumeRecord> = current.as_ref().and_then(|own| own.volumes.get(&volume.group));
-    newest.unwrap_or(volume).sharing.fences.first().map_or(Ok(()), |fence| {
+    let mut fences = newest.unwrap_or(volume).sharing.fences.iter();
+    fences.find(|fence| fence.stage() != FenceStage::Remounted).map_or(Ok(()), |fence| {
         Err(Status::failed_precondition(format!(
             "volume '{}' has a fenced mount on node '{}', which the CSI node plugin on '{node}' would serve: upgrade that plugin",
             volume.name, fence.node
