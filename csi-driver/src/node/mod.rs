@@ -244,7 +244,11 @@ impl Node for NodeService {
         } else if let Ok(id) = volume_id(&request.volume_id) {
             // A volume that cannot exist was never staged.
             let devices = Arc::clone(&self.devices);
-            let work = async move { volume::unstage(&devices, &request.volume_id, &staging).await };
+            let work = async move {
+                // Only a keeper tells which device to look for among the open files.
+                let _ = devices.mend(&request.volume_id).await;
+                volume::unstage(&devices, &request.volume_id, &staging).await
+            };
             self.busy.run(&id, work).await?;
         }
         Ok(Response::new(csi::NodeUnstageVolumeResponse {}))
@@ -279,7 +283,7 @@ impl Node for NodeService {
         let work = async move {
             match shares {
                 Some(shares) => {
-                    if !shares.has(&request.volume_id) || shares.is_spent(&request.volume_id, &staging)? {
+                    if !shares.has(&request.volume_id) || shares.is_spent(&request.volume_id, &staging).await? {
                         let staged: Use = staged_use(request.volume_capability.as_ref(), &request.publish_context)?;
                         Arc::clone(&shares)
                             .stage(

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::vm::Kernel;
-use cairn_tests::{ClusterOptions, previous};
+use cairn_tests::{ClusterOptions, previous, wait};
 
 use crate::kubelet::Kubelet;
-use crate::site::{Site, VOLUME, start_pod, with_site};
+use crate::site::{Site, TIMEOUT, VOLUME, start_pod, with_site};
 use crate::writer::{self, longest_ms};
 
 /// The environment variable with the length of each absence in seconds, for the long form.
@@ -102,12 +102,20 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     ensure!(found == "new\nnew\nold\n", "{found}");
     ensure!(site.starts() == starts, "a repeated fence has caused a failover");
 
-    // The new mount can be fenced, too, and no earlier release may serve it.
+    // The new mount can be fenced, too, and no new pod gets it while it is idle.
+    old.end_pod()?;
     fence(site)?;
+    wait::until("a pod starts", TIMEOUT, || {
+        old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })
+    })?;
+    site.run(old, "stat -f .")?;
     ensure!(
-        site.run(old, "echo late >written").is_err(),
-        "the new mount was not fenced"
+        site.cluster.volume(VOLUME)?["fenced_mounts"].is_null(),
+        "the fenced mount was published"
     );
+
+    // No earlier release may serve a volume with a fence.
+    fence(site)?;
     let attached = site
         .cluster
         .json(&["volume", "attach", VOLUME, "--client", "file-server.a", "--force"]);

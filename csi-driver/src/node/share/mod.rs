@@ -130,7 +130,16 @@ impl Shares {
     }
 
     /// Whether the volume must be staged again for a new pod, which the kubelet does not do while that pod waits.
-    pub(super) fn is_spent(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
+    pub(super) async fn is_spent(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
+        // An idle mount hears of its fence only with its next request.
+        if let Some(forwarder) = self.clients.find(volume)
+            && let Ok(found) = self.peers.engines.with_patience(Duration::ZERO).volume(volume).await
+            && found
+                .fence_of(&self.node)
+                .is_some_and(|fence| fence.generation > forwarder.route.generation)
+        {
+            forwarder.abort();
+        }
         self.clients.is_spent(volume, staging)
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Route {
     peers: Arc<Peers>,
     spec: Spec,
     /// Of the mount.
-    generation: u64,
+    pub(super) generation: u64,
     /// Has the last server, and the other preferred candidates.
     file: PathBuf,
     /// Locked during a search.
