@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::vm::Kernel;
 use cairn_tests::{ClusterOptions, previous, wait};
+use serde_json::Value;
 
 use crate::kubelet::Kubelet;
 use crate::site::{Site, TIMEOUT, VOLUME, start_pod, with_site};
@@ -65,6 +66,22 @@ fn fence(site: &Site<'_>) -> Result<()> {
         .map(drop)
 }
 
+fn epoch(site: &Site<'_>) -> Result<u64> {
+    wait::until("a replica reports the epoch", TIMEOUT, || {
+        site.cluster.volume(VOLUME)?["epoch"].as_u64().context("none yet")
+    })
+}
+
+/// Waits until the first client's engine knows whether its mount is fenced.
+fn await_fence(site: &Site<'_>, is_fenced: bool) -> Result<()> {
+    wait::until("the client's engine knows the mount's state", TIMEOUT, || {
+        let show: [&str; 5] = ["volume", "show", VOLUME, "-o", "json"];
+        let shown: Value = site.cluster.cairn_to(&[0]).args(show).ok()?.json()?;
+        ensure!(shown["fenced_mounts"].is_array() == is_fenced, "{shown}");
+        Ok(())
+    })
+}
+
 /// A stopped plugin passes nothing on, like a node that is cut off.
 fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Duration) -> Result<()> {
     let dir: PathBuf = old.target();
@@ -78,8 +95,9 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
 
     fence(site)?;
     site.run(successor, "flock -n written true; echo new >written; echo new >renamed")?;
-    let starts: usize = site.starts();
+    let before: u64 = epoch(site)?;
     fence(site)?;
+    ensure!(epoch(site)? == before, "a repeated fence has caused a failover");
     sleep(absence);
     site.guest.run("kill -CONT $(cat /tmp/client0.pid)")?;
     for process in ["holder", "rename"] {
@@ -100,19 +118,16 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })?;
     let found: String = site.run(old, "cat written renamed draft")?;
     ensure!(found == "new\nnew\nold\n", "{found}");
-    ensure!(site.starts() == starts, "a repeated fence has caused a failover");
 
     // The new mount can be fenced, too, and no new pod gets it while it is idle.
     old.end_pod()?;
     fence(site)?;
+    await_fence(site, true)?;
     wait::until("a pod starts", TIMEOUT, || {
         old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })
     })?;
     site.run(old, "stat -f .")?;
-    ensure!(
-        site.cluster.volume(VOLUME)?["fenced_mounts"].is_null(),
-        "the fenced mount was published"
-    );
+    await_fence(site, false).context("the fenced mount was published")?;
 
     // No earlier release may serve a volume with a fence.
     fence(site)?;
