@@ -51,7 +51,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
     let is_same = |other: &Value| {
         !args.dry_run
             && (other["replace"] == true, other["from"]["adopt"] == true) == (args.replace, args.adopt)
-            && (is_relative || other["from"]["before"] == from["before"])
+            && (other["from"]["before"] == from["before"] || (is_relative && other["from"]["before"].is_string()))
             && ["claimNamespace", "claims", "volumes"]
                 .iter()
                 .all(|field| other["from"][field] == from[field])
@@ -60,6 +60,13 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
         Some(request) => request,
         None => Request::create(&kubectl, KIND, &args.namespace, &spec)?,
     };
+    let before: &Value = &request.object["spec"]["from"]["before"];
+    if *before != from["before"] {
+        warn(&json!([format!(
+            "that request takes the deletions before {}",
+            text(before)
+        )]));
+    }
     let planned: Result<(), CliError> = request.plan();
     let volumes: &[Value] = items(&request.object["status"]["volumes"]);
     let displaces: bool = volumes.iter().any(|own| own["displaces"].is_string());

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::history::{self, Doubt, Trail};
 use super::revisions::{self, Revision, images};
-use super::workload::Workload;
+use super::workload::{Workload, volumes_of};
 use crate::context::Error;
 use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
-use crate::objects::{items, name};
+use crate::objects::name;
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts::{Group, Member, snapshot_names};
 use crate::volume::rollout;
@@ -258,11 +258,7 @@ fn require_sole_user(workload: &Workload) -> Result<(), Error> {
 
 /// Refuses what would start a pod without its PVC, or start the current revision on a PVC that it has not reached.
 fn check_start(workload: &Workload, template: &Value, plan: &mut RollbackPlan) -> Result<(), Error> {
-    // A claim template takes the place of a volume of its name, which some manifests have as a placeholder.
-    let claim_templates: &[Value] = items(&workload.object["spec"]["volumeClaimTemplates"]);
-    let volumes = items(&template["spec"]["volumes"])
-        .iter()
-        .filter(|own| claim_templates.iter().all(|claim| own["name"] != name(claim)));
+    let volumes = volumes_of(&workload.object, template);
     if let Some(claim) = workload.missing(volumes.filter_map(|own| own["persistentVolumeClaim"]["claimName"].as_str()))
     {
         let what: String = format!("{} would need PVC {claim}, which is gone or not bound", workload.title);

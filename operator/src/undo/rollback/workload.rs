@@ -38,6 +38,14 @@ fn is_of(pod: &Value, revision: &str) -> bool {
         .any(|label| pod["metadata"]["labels"][label] == revision)
 }
 
+/// The volumes of a pod template. A claim template takes the place of one of its name, which some manifests have as a placeholder.
+pub(super) fn volumes_of<'a>(workload: &'a Value, pod_template: &'a Value) -> impl Iterator<Item = &'a Value> {
+    let claim_templates: &[Value] = items(&workload["spec"]["volumeClaimTemplates"]);
+    items(&pod_template["spec"]["volumes"])
+        .iter()
+        .filter(|own| claim_templates.iter().all(|claim| own["name"] != name(claim)))
+}
+
 /// Whether the workload's pods write a PVC if they have this template.
 fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
     let is_named = |volume: &Value| {
@@ -47,7 +55,7 @@ fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
         let ordinal: Option<&str> = claim.strip_prefix(&format!("{}-{}-", name(template), name(workload)));
         ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     };
-    items(&pod_template["spec"]["volumes"]).iter().any(is_named)
+    volumes_of(workload, pod_template).any(is_named)
         || items(&workload["spec"]["volumeClaimTemplates"]).iter().any(is_from)
 }
 
@@ -221,5 +229,22 @@ impl Workload {
         self.objects.patch(&self.object, patch).await?;
         pass.changed("scaled", "up");
         field_managers::release(&self.objects, name(&self.object)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pvc_that_a_placeholder_names_is_not_the_workloads() {
+        let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let template: Value = json!({"spec": {"volumes": [volume("data"), volume("wal")]}});
+        let set: Value =
+            json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        assert_eq!(
+            ["data", "data-db-0", "wal"].map(|claim| writes(&set, &template, claim)),
+            [false, true, true]
+        );
     }
 }

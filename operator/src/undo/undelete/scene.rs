@@ -41,10 +41,13 @@ fn is_released(volume: &Value, policy: &str) -> bool {
     volume["spec"]["claimRef"]["uid"].is_string() && volume["spec"]["persistentVolumeReclaimPolicy"] == policy
 }
 
-/// Whether somebody has given a PVC its content, as a migration, a repair or a restore does. Its predecessor was not deleted by mistake.
-fn is_deliberate(claim: &Value) -> bool {
+/// Whether somebody has given a PVC other content than this PersistentVolume's, as a migration, a repair or a restore does. Its predecessor
+/// was not deleted by mistake.
+fn is_deliberate(claim: &Value, volume: &Value) -> bool {
     let is_chosen: bool = claim["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"].is_null();
-    claim["spec"]["dataSource"].is_object() || (claim["spec"]["volumeName"].is_string() && is_chosen)
+    let named: &Value = &claim["spec"]["volumeName"];
+    *named != volume["metadata"]["name"]
+        && (claim["spec"]["dataSource"].is_object() || (named.is_string() && is_chosen))
 }
 
 fn is_last_user(volume: &Volume, namespace: &str, claim: &str) -> bool {
@@ -166,7 +169,7 @@ impl Scene {
             {
                 return None;
             }
-            None if is_deliberate(claim) && !is_named => return None,
+            None if is_deliberate(claim, object) && !is_named => return None,
             None if object["status"]["phase"] == "Bound" => now,
             None => time(&object["status"]["lastPhaseTransitionTime"]),
         };
@@ -336,6 +339,9 @@ mod tests {
             deleted_at("Retain", &[next.clone()], json!({"claims": ["data"]}), 20),
             Some(10)
         );
+        let mut reapplied: Value = next.clone();
+        reapplied["spec"]["volumeName"] = volume["metadata"]["name"].clone();
+        assert_eq!(deleted_at("Retain", &[reapplied], json!({}), 20), Some(10));
         next["metadata"]["annotations"] = json!({"pv.kubernetes.io/bound-by-controller": "yes"});
         assert_eq!(deleted_at("Retain", &[next], json!({}), 20), Some(10));
         assert_eq!(deleted_at("Delete", &[], json!({}), 20), None);
