@@ -42,7 +42,7 @@ pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -
     }
     failures.extend(shares::fence(context, seen, name, &Vec::from_iter(&users)).await);
     for user in deletable(users.iter(), &failures) {
-        delete(context, name, &user.pod, Some(0)).await?;
+        delete(context, name, &user.pod, (!user.keeps_a_share).then_some(0)).await?;
     }
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }

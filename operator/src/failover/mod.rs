@@ -56,7 +56,8 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
         let mut pause: Duration = PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            let looked: Result<Duration, Error> = look(&context, &mut watch, &mut repeats, &leases, &leads).await;
+            let looked: Result<Duration, Error> =
+                Box::pin(look(&context, &mut watch, &mut repeats, &leases, &leads)).await;
             pause = *looked.as_ref().unwrap_or(&PAUSE);
             failures = if matches!(looked, Err(Error::Kube(_))) {
                 failures.saturating_add(1)
@@ -111,7 +112,7 @@ async fn look(
         let done = match decision {
             Decision::Leave => Ok(()),
             Decision::Fence => execute::fence(context, &seen, &node).await,
-            Decision::Return => execute::give_back(context, &seen, &node).await,
+            Decision::Return => Box::pin(execute::give_back(context, &seen, &node)).await,
             Decision::Release => execute::release(context, &seen, &node).await,
         };
         let longest: Duration = if done.is_ok() {

@@ -24,6 +24,8 @@ pub(crate) struct User {
     pub(super) shares: Vec<String>,
     /// Those of them that it can write to.
     pub(super) written_shares: Vec<String>,
+    /// It can also write to one that is not to be fenced, so only its kubelet may confirm its end.
+    pub(super) keeps_a_share: bool,
 }
 
 impl User {
@@ -66,6 +68,7 @@ async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
         volumes: Vec::new(),
         shares: Vec::new(),
         written_shares: Vec::new(),
+        keeps_a_share: false,
     };
     // Each fence of a share interrupts its other nodes.
     let has_ended: bool = matches!(user.phase(), Some("Succeeded" | "Failed"));
@@ -132,6 +135,7 @@ pub(super) fn of_isolated(users: Vec<User>) -> Vec<User> {
     let lost = users.iter().filter(|user| !user.volumes.is_empty() && user.runs());
     let fenced: BTreeSet<String> = lost.flat_map(|user| user.written_shares.clone()).collect();
     let limit = |mut user: User| {
+        user.keeps_a_share = user.written_shares.iter().any(|share| !fenced.contains(share));
         user.written_shares.retain(|share| fenced.contains(share));
         (!user.volumes.is_empty() || user.shares.iter().any(|share| fenced.contains(share))).then_some(user)
     };
@@ -282,6 +286,19 @@ mod tests {
             assert_eq!(names(&Vec::from_iter(&users)), deleted);
             assert_eq!(users.iter().flat_map(|user| &user.written_shares).count(), fenced);
         }
+    }
+
+    #[tokio::test]
+    async fn a_pod_with_a_share_that_is_not_fenced_is_left_to_its_kubelet() {
+        let mut pods: [Value; 2] = [pod("db", &["v", "share"]), pod("logs", &["share", "static"])];
+        for pod in &mut pods {
+            pod["status"] = json!({"phase": "Running"});
+        }
+        let users: Vec<User> = of_isolated(users_among(pods.into()).await);
+        assert_eq!(
+            Vec::from_iter(users.iter().map(|user| user.keeps_a_share)),
+            [false, true]
+        );
     }
 
     #[tokio::test]
