@@ -1,6 +1,7 @@
 //! A volume's iSCSI export.
 
-use cairn_api::control::IscsiTarget;
+use cairn_api::control::{IscsiPortal, IscsiSession, IscsiTarget, PortalState, Volume};
+use cairn_client::words::printable;
 use serde::Serialize;
 
 use super::table::properties;
@@ -59,5 +60,62 @@ impl View for IscsiView {
             ),
             ("CHAP", chap),
         ])
+    }
+}
+
+/// A portal of a multipath export.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct PortalView {
+    /// Its node.
+    pub node: String,
+    /// Where initiators connect.
+    pub address: String,
+    /// `listening`, `unreachable` or `dead`; absent if its engine was not asked.
+    pub state: Option<&'static str>,
+}
+
+impl PortalView {
+    pub(super) fn new(portal: &IscsiPortal) -> Self {
+        Self {
+            node: portal.node.clone(),
+            address: portal.address.clone(),
+            state: match portal.state() {
+                PortalState::Unspecified => None,
+                PortalState::Listening => Some("listening"),
+                PortalState::Unreachable => Some("unreachable"),
+                PortalState::Dead => Some("dead"),
+            },
+        }
+    }
+
+    pub(super) fn line(&self) -> String {
+        let state: String = self.state.map(|state| format!(", {state}")).unwrap_or_default();
+        format!("{} on {}{state}", self.address, self.node)
+    }
+}
+
+/// An initiator that is logged in.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct SessionView {
+    /// Its iSCSI name.
+    pub initiator: String,
+    /// The node of its portal; absent without multipath.
+    pub node: Option<String>,
+}
+
+impl SessionView {
+    pub(super) fn all(volume: &Volume) -> Vec<Self> {
+        let view = |session: &IscsiSession| Self {
+            initiator: session.initiator.clone(),
+            node: (volume.iscsi_portals.iter())
+                .find(|portal| portal.port == session.port)
+                .map(|portal| portal.node.clone()),
+        };
+        volume.iscsi_sessions.iter().map(view).collect()
+    }
+
+    pub(super) fn line(&self) -> String {
+        let path: Option<String> = self.node.as_ref().map(|node| format!(" through {node}"));
+        printable(&self.initiator) + &path.unwrap_or_default()
     }
 }

@@ -10,6 +10,7 @@ use cairn_client::reports::Replication;
 use cairn_client::words;
 use serde::Serialize;
 
+use super::iscsi::{PortalView, SessionView};
 use super::key::EncryptionView;
 use super::replica_state::ReplicaState;
 use super::table::{Column, layout, properties};
@@ -62,6 +63,12 @@ pub struct VolumeView {
     /// Its iSCSI name, if it is exported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub iscsi_target: Option<String>,
+    /// The portals of a multipath export.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub iscsi_portals: Vec<PortalView>,
+    /// The export's sessions. A list of volumes has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub iscsi_sessions: Vec<SessionView>,
     /// The attachment's epoch, if a replica told it.
     pub epoch: Option<u64>,
     /// What its data takes on each replica's disk, as the leader counts it.
@@ -280,6 +287,8 @@ impl VolumeView {
             fenced_mounts: fences_at(volume, control::FenceStage::Complete),
             incomplete_fences: fences_at(volume, control::FenceStage::Begun),
             iscsi_target: non_empty(&volume.iscsi_target),
+            iscsi_portals: volume.iscsi_portals.iter().map(PortalView::new).collect(),
+            iscsi_sessions: SessionView::all(volume),
             epoch: volume
                 .replicas
                 .iter()
@@ -470,6 +479,8 @@ impl View for VolumeView {
         pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));
         pairs.extend(self.replication.as_ref().map(|own| ("Replication", own.to_string())));
         pairs.extend(self.iscsi_target.clone().map(|target| ("iSCSI target", target)));
+        pairs.extend(self.iscsi_portals.iter().map(|portal| ("iSCSI portal", portal.line())));
+        pairs.extend(self.iscsi_sessions.iter().map(|own| ("iSCSI session", own.line())));
         if let Some(claim) = &self.claim {
             pairs.insert(1, ("PVC", claim.clone()));
         }

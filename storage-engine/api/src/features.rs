@@ -51,6 +51,8 @@ pub enum Feature {
     AllowedPools,
     /// The call `FenceMount`.
     MountFences,
+    /// iSCSI exports with an NAA identifier of type 6.
+    Naa6,
 }
 
 impl Feature {
@@ -73,7 +75,8 @@ impl Feature {
             Self::Tenancy | Self::JoinedStep => 9,
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
-            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools | Self::MountFences => 12,
+            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
+            Self::MountFences | Self::Naa6 => 12,
         }
     }
 }

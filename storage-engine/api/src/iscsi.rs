@@ -48,6 +48,8 @@ pub struct Export {
     pub mutual_chap: Option<Credential>,
     /// Empty without multipath: then every engine is port 1, and redirects to the active one.
     pub portals: Vec<Portal>,
+    /// Whether the disk's NAA identifier is of type 6. Otherwise it is of type 3, as in earlier releases.
+    pub has_naa6: bool,
 }
 
 impl Export {

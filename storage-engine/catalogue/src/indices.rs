@@ -44,6 +44,8 @@ pub enum VolumeKey {
     WithPoints,
     /// With the lease of a copy in another cluster.
     Leased,
+    /// Exported over iSCSI.
+    Exported,
 }
 
 /// A set of snapshots.
@@ -106,6 +108,7 @@ impl Record for VolumeRecord {
             (self.size_bytes != self.created_bytes).then_some(VolumeKey::Expanded),
             self.policy.protection.points.map(|_| VolumeKey::WithPoints),
             self.policy.labels.contains_key(COPY_LEASE).then_some(VolumeKey::Leased),
+            self.sharing.iscsi.as_ref().map(|_| VolumeKey::Exported),
         ];
         keys.into_iter()
             .flatten()

@@ -40,6 +40,8 @@ pub struct Sharing {
     pub iscsi: Option<Box<Export>>,
     /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first (RFC 0010).
     pub fences: Vec<MountFence>,
+    /// Whether an export has had an NAA identifier of type 6, which later ones then have, too.
+    pub had_naa6: bool,
 }
 
 impl Sharing {
@@ -54,6 +56,7 @@ impl Sharing {
             *self = Self {
                 term: self.term + 1,
                 fences: std::mem::take(&mut self.fences),
+                had_naa6: self.had_naa6,
                 ..Self::default()
             };
         }

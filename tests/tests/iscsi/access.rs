@@ -1,11 +1,9 @@
 //! Who may discover a target and log in, and what an export excludes.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
+use cairn_tests::Tool;
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Engine, Tool, wait};
 
 use crate::target::{MUTUAL_SECRET, SECRET, chap_file, export, with_portals};
 
@@ -72,26 +70,5 @@ fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Res
         ensure!(said.contains("Target not found"), "{said}");
         ensure!(cluster.engines.iter().all(|engine| !engine.log().contains(SECRET)));
         Client::connect(&cluster.engines[0].nbd_tcp(), "disk")?.write(0, &[1; 4096])
-    })
-}
-
-#[test]
-fn discovery_follows_the_portals_addresses_and_a_long_name_can_log_in() -> Result<()> {
-    with_portals("127.0.0.1", |cluster| {
-        let target: String = export(cluster, &"sql_data".repeat(30), &["--multipath"])?;
-        let url: String = cluster.engines[0].iscsi_url("", &target);
-        ensure!(Tool::new("iscsi-inq").arg(&url).ok()?.stdout.contains("Vendor:CAIRN"));
-        let moved: &mut Engine = &mut cluster.engines[2];
-        moved.kill()?;
-        moved.config.iscsi = moved.config.iscsi.map(|(port, _)| (port, "127.0.0.9"));
-        moved.start()?;
-        let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
-        wait::until("discovery has the new address", Duration::from_secs(180), || {
-            let listed: String = Tool::new("iscsi-ls").arg(&portal).ok()?.stdout;
-            let counts: [usize; 2] =
-                ["Portal:127.0.0.1:", "Portal:127.0.0.9:"].map(|address| listed.matches(address).count());
-            ensure!(counts == [2, 1], "{listed}");
-            Ok(())
-        })
     })
 }

@@ -54,6 +54,7 @@ fn await_paths(guest: &Machine) -> Result<()> {
 
 fn exercise(cluster: &mut Cluster, guest: &Machine) -> Result<()> {
     await_paths(guest)?;
+    guest.run("multipathd show maps raw format %w | grep -x '3602ca1e[0-9a-f]\\{25\\}'")?;
     guest.run(
         "for d in /dev/sd?; do sg_turs $d; sg_persist -o -I -S beef $d; done; sg_persist -o -R -K beef -T 6 /dev/sdb",
     )?;

@@ -3,7 +3,9 @@
 
 mod access;
 mod conformance;
+mod full;
 mod linux;
 mod load;
+mod portals;
 mod qemu;
 mod target;

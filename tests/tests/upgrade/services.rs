@@ -35,12 +35,18 @@ fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -
         )?;
         cairn(cluster, "volume export lun --iscsi --multipath --chap-file chap.toml")?;
         let target: Value = cluster.volume("lun")?["iscsi_target"].take();
+        let target: &str = target.as_str().context("no target")?;
+        let identifiers: String = log_in(&cluster.engines[1], target)?;
         put_to_sleep(cluster)?;
 
         upgrade_under_a_relayed_client(cluster)?;
 
         cluster.use_binaries(&New.binaries()?);
-        log_in(&cluster.engines[1], target.as_str().context("no target")?)?;
+        cairn(cluster, "volume export lun --iscsi")?;
+        ensure!(
+            log_in(&cluster.engines[1], target)? == identifiers,
+            "the disk has changed"
+        );
         cairn(cluster, "volume wake sleeper")?;
         let mut client: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "sleeper")?;
         ensure!(
@@ -87,12 +93,16 @@ fn upgrade_under_a_relayed_client(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The target must accept its secret, and refuse a login without one.
-fn log_in(engine: &Engine, target: &str) -> Result<()> {
+/// Returns the page that identifies the disk.
+fn log_in(engine: &Engine, target: &str) -> Result<String> {
     let (port, host): (u16, &str) = engine.config.iscsi.context("no portal")?;
     let inquire = |login: &str| Tool::new("iscsi-inq").arg(format!("iscsi://{login}{host}:{port}/{target}/0"));
-    wait::until("the target accepts its secret", TIMEOUT, || {
-        inquire(&format!("host%{SECRET}@")).ok()
+    let page: String = wait::until("the target accepts its secret", TIMEOUT, || {
+        Ok(inquire(&format!("host%{SECRET}@"))
+            .args(["-e", "1", "-c", "131"])
+            .ok()?
+            .stdout)
     })?;
     ensure!(inquire("").run()?.code != Some(0), "the target no longer asks for CHAP");
-    Ok(())
+    Ok(page)
 }

@@ -84,7 +84,7 @@ pub(super) const CHECKS: &[Check] = &[
     suite(Rest, Part::Chaos, "every fault at random, three rounds", "chaos", 1).load(Slots(3)).reads(&[]),
     suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 7)
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER).reads(&[]),
-    suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 6)
+    suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 10)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]).reads(&["docs/operations"]),
     suite(Rest, Part::Nfs, "shared filesystems", "nfs", 4)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),

@@ -70,6 +70,9 @@ pub struct NodeInfo {
     /// Rack from the engine's configuration. Empty if unset.
     #[prost(string, tag = "91")]
     pub rack: ::prost::alloc::string::String,
+    /// Address of the iSCSI listener, as host:port. Empty if disabled, and absent for an earlier release.
+    #[prost(string, optional, tag = "92")]
+    pub iscsi_address: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1166,6 +1169,37 @@ pub struct Volume {
     /// The nodes whose mount of this shared filesystem was ever fenced.
     #[prost(message, repeated, tag = "110")]
     pub mount_fences: ::prost::alloc::vec::Vec<MountFence>,
+    /// The portals of a multipath export.
+    #[prost(message, repeated, tag = "111")]
+    pub iscsi_portals: ::prost::alloc::vec::Vec<IscsiPortal>,
+    /// The sessions of its export. Set only by GetVolume.
+    #[prost(message, repeated, tag = "112")]
+    pub iscsi_sessions: ::prost::alloc::vec::Vec<IscsiSession>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IscsiPortal {
+    /// Its portal group tag.
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// As host:port. Unless the state is LISTENING, it is the address at the time of the export.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// Set only by GetVolume.
+    #[prost(enumeration = "PortalState", tag = "4")]
+    pub state: i32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IscsiSession {
+    /// The initiator's iSCSI name.
+    #[prost(string, tag = "1")]
+    pub initiator: ::prost::alloc::string::String,
+    /// The portal group tag of its portal.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1461,7 +1495,7 @@ pub struct GetPortalRequest {
     pub volume_id: u64,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetPortalReply {
     /// Address of the iSCSI listener. Empty if iSCSI is disabled.
     #[prost(string, tag = "1")]
@@ -1469,6 +1503,9 @@ pub struct GetPortalReply {
     /// Generation in which this engine serves the volume. 0 if not serving.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
+    /// The sessions that it serves.
+    #[prost(message, repeated, tag = "3")]
+    pub sessions: ::prost::alloc::vec::Vec<IscsiSession>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3460,6 +3497,41 @@ impl VolumeState {
             "VOLUME_STATE_CREATING" => Some(Self::Creating),
             "VOLUME_STATE_READY" => Some(Self::Ready),
             "VOLUME_STATE_DELETING" => Some(Self::Deleting),
+            _ => None,
+        }
+    }
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PortalState {
+    Unspecified = 0,
+    Listening = 1,
+    /// Its engine does not answer.
+    Unreachable = 2,
+    /// Its engine has no iSCSI listener, or has left the cluster.
+    Dead = 3,
+}
+impl PortalState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PORTAL_STATE_UNSPECIFIED",
+            Self::Listening => "PORTAL_STATE_LISTENING",
+            Self::Unreachable => "PORTAL_STATE_UNREACHABLE",
+            Self::Dead => "PORTAL_STATE_DEAD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PORTAL_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PORTAL_STATE_LISTENING" => Some(Self::Listening),
+            "PORTAL_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            "PORTAL_STATE_DEAD" => Some(Self::Dead),
             _ => None,
         }
     }

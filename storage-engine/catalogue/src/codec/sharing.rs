@@ -30,6 +30,7 @@ fn export_to_wire(export: Export) -> wire::IscsiExport {
         chap: export.chap.map(credential),
         mutual_chap: export.mutual_chap.map(credential),
         portals: export.portals.into_iter().map(portal).collect(),
+        has_naa6: export.has_naa6,
     }
 }
 
@@ -45,6 +46,7 @@ fn export_from_wire(export: wire::IscsiExport) -> Result<Box<Export>, CodecError
             let port: u8 = port.try_into().map_err(|_| CodecError::Field("port"))?;
             Ok(Portal { port, node, address })
         })?,
+        has_naa6: export.has_naa6,
     }))
 }
 
@@ -57,6 +59,7 @@ pub(super) fn to_wire(sharing: Sharing) -> Option<wire::Sharing> {
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(|export| export_to_wire(*export)),
         fences: sharing.fences,
+        had_naa6: sharing.had_naa6,
     })
 }
 
@@ -69,6 +72,7 @@ pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(export_from_wire).transpose()?,
         fences: sharing.fences,
+        had_naa6: sharing.had_naa6,
     })
 }
 

@@ -39,8 +39,12 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
         (SharingChange::Export(Some(export)), before) if known.sharing.clients().next().is_none() => {
             check(export)?;
             let id: u64 = before.as_ref().map_or(next_term, |before| before.id);
+            // Initiators know a disk by its identifier, so only a volume's first export chooses it.
+            let has_naa6: bool = sharing.had_naa6 || (export.has_naa6 && sharing.term == 0);
+            sharing.had_naa6 = has_naa6;
             sharing.iscsi = Some(Box::new(Export {
                 id,
+                has_naa6,
                 ..Export::clone(export)
             }));
         }

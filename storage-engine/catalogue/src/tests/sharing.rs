@@ -25,6 +25,7 @@ fn export(initiator: &str, secret: &str, mutual: &str) -> SharingChange {
             node: "n1".to_owned(),
             address: "[::1]:3260".to_owned(),
         }],
+        has_naa6: true,
     })))
 }
 
@@ -99,6 +100,24 @@ fn fences_of_members_outlast_any_number_of_former_nodes_and_the_end_of_an_export
         ["n1", "spot-0", "spot-199"].map(|node| sharing.fence_of(node).is_some()),
         [true, false, true]
     );
+}
+
+#[test]
+fn a_volume_keeps_the_type_of_identifier_that_its_first_export_had() {
+    let asking_for = |has_naa6: bool| match export("eui.01", "twelve bytes", "twelve others") {
+        SharingChange::Export(Some(own)) => SharingChange::Export(Some(Box::new(Export { has_naa6, ..*own }))),
+        other => other,
+    };
+    for first in [false, true] {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "disk", 4096, &[1, 2, 3]);
+        let end: SharingChange = SharingChange::Export(None);
+        for change in [asking_for(first), asking_for(!first), end, asking_for(!first)] {
+            run(&mut catalogue, &Command::Share(group, change)).unwrap();
+            let export: Option<&Export> = catalogue.volumes[&group].sharing.iscsi.as_deref();
+            assert!(export.is_none_or(|export| export.has_naa6 == first));
+        }
+    }
 }
 
 #[test]

@@ -10,9 +10,9 @@ mod procedures;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::control::{Tenant, Volume};
+use cairn_api::control::{IscsiPortal, Tenant, Volume};
 use cairn_api::quota::amount;
 use cairn_api::status::VolumeHealth;
 pub use found::Problem;
@@ -40,6 +40,7 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let fenced = fenced_primaries(&seen.cluster.volumes);
     found.add_volumes("CopyFenced", ["is fenced", "are fenced"], fenced);
     salvages(&mut found, seen);
+    portals(&mut found, seen);
     nodes::lost(&mut found, &seen.cluster);
     seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));
     let degraded = with(|volume| volume.health == VolumeHealth::Degraded);
@@ -116,6 +117,19 @@ fn rebuilds(found: &mut Found, seen: &Observation) {
         let sentence: &str = "Rebuilds are paused: lost replicas are not replaced, and no replica moves";
         found.add("RebuildsPaused", sentence.to_owned(), &[]);
     }
+}
+
+/// A portal whose engine is only silent is that engine's problem.
+fn portals(found: &mut Found, seen: &Observation) {
+    let listening: BTreeSet<&str> = (seen.cluster.nodes.iter())
+        .filter(|node| node.info.as_ref().and_then(|info| info.iscsi_address.as_deref()) != Some(""))
+        .filter_map(|node| Some(node.spec.as_ref()?.name.as_str()))
+        .collect();
+    let is_dead = |portal: &IscsiPortal| !listening.contains(portal.node.as_str());
+    let volumes = seen.cluster.volumes.iter();
+    let affected = volumes.filter(|volume| volume.iscsi_portals.iter().any(is_dead));
+    let verb: [&str; 2] = ["has a dead iSCSI portal", "have a dead iSCSI portal"];
+    found.add_volumes("IscsiPortalDead", verb, affected);
 }
 
 fn salvages(found: &mut Found, seen: &Observation) {

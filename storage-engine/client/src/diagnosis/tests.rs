@@ -58,6 +58,8 @@ const FAULTS: &[(&str, Change)] = &[
     ("EngineSilent", |it| it.cluster.nodes[0].reachable = false),
     ("RebuildsPaused", |it| it.health.rebuilds.get_or_insert_default().paused = true),
     ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
+    ("IscsiPortalDead", |it| portal(it, Some(""))),
+    ("IscsiPortalDead", |it| volume(it).iscsi_portals.push(api::IscsiPortal::default())),
     ("QuotaNearlyUsed", |it| quota(it, 8, 10)),
     ("QuotaNearlyUsed", |it| quota(it, 1, 0)),
     ("BackupFailed", |it| label(it, "cairn.storage/failed-backup-1", "snapshot")),
@@ -103,6 +105,8 @@ const HARMLESS: &[Change] = &[
     |it| label(it, "cairn.storage/backup-due-1", "1000"),
     |it| label(it, ORIGIN_DAMAGED, "0"),
     |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
+    |it| portal(it, Some("10.0.0.1:3260")),
+    |it| portal(it, None),
     |it| quota(it, 7, 9),
     |it| quota(it, 0, 0),
     |it| { report(it, "CopyOverdue"); copy(it, "Primary 1 1 1000 900 1"); },
@@ -166,6 +170,16 @@ fn healthy() -> Observation {
 
 fn volume(seen: &mut Observation) -> &mut api::Volume {
     &mut seen.cluster.volumes[0]
+}
+
+/// Makes the node a portal of the volume.
+fn portal(seen: &mut Observation, listener: Option<&str>) {
+    info(seen).iscsi_address = listener.map(str::to_owned);
+    let node: String = seen.cluster.nodes[0].spec.clone().unwrap().name;
+    volume(seen).iscsi_portals.push(api::IscsiPortal {
+        node,
+        ..Default::default()
+    });
 }
 
 fn info(seen: &mut Observation) -> &mut api::NodeInfo {

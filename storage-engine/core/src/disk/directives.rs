@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::NodeId;
+use cairn_api::ids::{GroupId, NodeId};
 
 #[derive(Default)]
 pub(crate) struct Directives {
     /// The nodes in this core's zone.
     zone: BTreeSet<NodeId>,
+    iscsi_volumes: BTreeSet<GroupId>,
     are_rebuilds_paused: bool,
     is_draining: bool,
     avoids_leading: bool,
@@ -20,6 +21,14 @@ impl Directives {
 
     pub(crate) fn is_in_zone(&self, node: NodeId) -> bool {
         self.zone.contains(&node)
+    }
+
+    pub(crate) fn set_iscsi_volumes(&mut self, groups: &BTreeSet<GroupId>) {
+        self.iscsi_volumes.clone_from(groups);
+    }
+
+    pub(crate) fn is_iscsi_volume(&self, group: GroupId) -> bool {
+        self.iscsi_volumes.contains(&group)
     }
 
     pub(crate) const fn pause_rebuilds(&mut self, are_paused: bool) {

@@ -260,6 +260,9 @@ pub enum Command {
     LimitRebuilds(RebuildLimit),
     /// The nodes in this core's zone, where its gateways want their volumes to be led. Replies at once, and holds until the core ends.
     SetZone(BTreeSet<NodeId>),
+    /// The volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Replies at once, and holds until the core
+    /// ends.
+    SetIscsiVolumes(BTreeSet<GroupId>),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
     /// The device has so many bytes now. Replies once both superblocks say so; the space is free a checkpoint later.

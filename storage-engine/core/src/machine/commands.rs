@@ -234,6 +234,10 @@ impl Running {
                 self.context.directives.set_zone(nodes);
                 CommandReply::Done
             }
+            Command::SetIscsiVolumes(groups) => {
+                self.context.directives.set_iscsi_volumes(groups);
+                CommandReply::Done
+            }
             Command::Space => CommandReply::Space(self.context.space_status()),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),
             Command::Scrub(request) => {

@@ -110,6 +110,7 @@ pub(super) async fn export(
     if multipath {
         export.portals = portals;
     }
+    export.has_naa6 = feature_gates::are_known(engine, &catalogue, Feature::Naa6);
     let exported: VolumeRecord = commit(
         engine,
         volume.group,

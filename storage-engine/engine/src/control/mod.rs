@@ -27,6 +27,7 @@ mod moves;
 mod new_volume;
 mod overcommit;
 mod points;
+mod portals;
 mod rebuilds;
 mod removal;
 mod repair;
@@ -249,11 +250,8 @@ impl Control for ControlService {
     }
 
     async fn get_portal(&self, request: Request<api::GetPortalRequest>) -> Reply<api::GetPortalReply> {
-        let serving = self.engine.targets.get(GroupId(request.get_ref().volume_id));
-        Ok(Response::new(api::GetPortalReply {
-            address: self.engine.addresses.iscsi.clone(),
-            generation: serving.map_or(0, |(_, service)| service.generation),
-        }))
+        let group: GroupId = GroupId(request.get_ref().volume_id);
+        Ok(Response::new(portals::own(&self.engine, group)))
     }
 
     type ForwardIscsiStream = tunnel::Outgoing;

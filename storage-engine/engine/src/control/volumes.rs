@@ -74,8 +74,13 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_with_volume(engine, name).await?;
     let volume = lookup::volume(&catalogue, name)?;
-    let survey = survey::survey(engine, &catalogue, Some(volume)).await;
-    Ok(survey::describe(&catalogue, volume, &survey))
+    let (survey, portals) = tokio::join!(
+        survey::survey(engine, &catalogue, Some(volume)),
+        super::portals::Answers::ask(engine, &catalogue, volume)
+    );
+    let mut message: api::Volume = survey::describe(&catalogue, volume, &survey);
+    portals.add_to(&mut message);
+    Ok(message)
 }
 
 /// On the meta leader: marks the volume and waits a little for its replicas to go.

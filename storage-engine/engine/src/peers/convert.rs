@@ -135,6 +135,17 @@ pub(crate) fn obstacles(findings: &Findings) -> api::ReplicaIds {
     }
 }
 
+fn iscsi_portals(volume: &VolumeRecord) -> Vec<api::IscsiPortal> {
+    let portals = volume.sharing.iscsi.iter().flat_map(|export| &export.portals);
+    let message = |portal: &cairn_api::iscsi::Portal| api::IscsiPortal {
+        port: portal.port.into(),
+        node: portal.node.clone(),
+        address: portal.address.clone(),
+        state: api::PortalState::Unspecified.into(),
+    };
+    portals.map(message).collect()
+}
+
 /// A volume as the catalogue has it; the live fields are left empty.
 pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
     let (state, health) = match volume.phase() {
@@ -186,6 +197,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .as_ref()
             .map(|export| export.target.clone())
             .unwrap_or_default(),
+        iscsi_portals: iscsi_portals(volume),
         mount_fences: volume.sharing.fences.iter().map(recode).collect(),
         strict_spread: volume.policy.is_strict,
         terms: terms_message(volume.policy.terms.clone()),

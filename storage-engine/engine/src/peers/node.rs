@@ -49,6 +49,7 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
             None => "",
         }
         .to_owned(),
+        iscsi_address: Some(engine.addresses.iscsi.clone()),
         disks,
         process: engine.openings.process(),
         access: access(engine).to_owned(),

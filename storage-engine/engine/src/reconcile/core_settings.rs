@@ -1,13 +1,13 @@
-//! Tells each of this engine's cores the cluster's limit on rebuilds, and which nodes share its zone.
+//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, and which volumes are exported.
 //!
-//! A core keeps both in memory only, so a disk's new thread is told again.
+//! A core keeps these in memory only, so a disk's new thread is told again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings};
+use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey};
 use cairn_core::event::{Command, RebuildLimit};
 
 use super::watch::Task;
@@ -31,9 +31,11 @@ impl Task for CoreSettings {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
+        let exported = view.volumes.with(VolumeKey::Exported);
         let commands: Vec<Command> = vec![
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
+            Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
         ];
         if commands != self.commands {
             (self.commands, self.told) = (commands, BTreeMap::new());

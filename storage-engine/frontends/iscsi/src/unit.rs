@@ -31,6 +31,7 @@ pub(crate) enum Reservations {
 pub(crate) struct Member {
     pub(crate) nexus: Nexus,
     pub(crate) initiator: String,
+    port: u8,
     pub(crate) attentions: VecDeque<Sense>,
     /// Another session has aborted its tasks.
     pub(crate) is_aborted: bool,
@@ -162,6 +163,7 @@ impl Unit {
             let member: Member = Member {
                 nexus,
                 initiator: login.initiator.clone(),
+                port: login.port,
                 // It also makes the initiator read the ALUA states again.
                 attentions: [Sense::POWER_ON].into(),
                 is_aborted: false,
@@ -204,6 +206,12 @@ impl Unit {
                 state.expel(|member| !export.admits(&member.initiator));
             });
         }
+    }
+
+    /// The initiator and the port of each session.
+    pub fn sessions(&self) -> Vec<(String, u8)> {
+        let session = |member: &Member| (member.initiator.clone(), member.port);
+        self.state().members.values().map(session).collect()
     }
 
     /// Closes all sessions, and admits no more: this engine no longer serves the volume.

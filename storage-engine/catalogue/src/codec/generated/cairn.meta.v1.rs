@@ -781,6 +781,8 @@ pub struct Sharing {
     /// the oldest first
     #[prost(message, repeated, tag = "7")]
     pub fences: ::prost::alloc::vec::Vec<MountFence>,
+    #[prost(bool, tag = "8")]
+    pub had_naa6: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MountFence {
@@ -813,6 +815,8 @@ pub struct IscsiExport {
     pub mutual_chap: ::core::option::Option<Credential>,
     #[prost(message, repeated, tag = "6")]
     pub portals: ::prost::alloc::vec::Vec<Portal>,
+    #[prost(bool, tag = "7")]
+    pub has_naa6: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Credential {

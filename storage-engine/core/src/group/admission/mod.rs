@@ -28,6 +28,9 @@
 //! a deletion or trim frees space. After that, further such writes fail at once for as long as they keep arriving. A write that only
 //! waits for garbage collection fails after `COLLECTION_TIMEOUT` without progress.
 //!
+//! An iSCSI initiator aborts a command after 30 s, and that abort holds up all hosts until the write has ended. So the writes of an
+//! exported volume wait for at most `ISCSI_FULL_WAIT`.
+//!
 //! [`Limits::full_wait`]: crate::config::Limits::full_wait
 
 mod demand;
@@ -81,6 +84,9 @@ impl Admission {
         self.may_overdraw
     }
 }
+
+/// See the module.
+const ISCSI_FULL_WAIT: Duration = Duration::from_secs(5);
 
 /// Writes that find no room.
 #[derive(Debug)]
@@ -243,11 +249,11 @@ impl Group {
     fn refuse_growth(&mut self, context: &DiskContext, blocks: u64) -> GatewayResult {
         // What followers have said may be older than what has made room.
         let timing = &context.config.timing;
-        let wait: Duration = context
-            .config
-            .limits
-            .full_wait
-            .max(timing.tick * timing.heartbeat_ticks * 3);
+        let mut wait: Duration = context.config.limits.full_wait;
+        if context.directives.is_iscsi_volume(self.spec.group) {
+            wait = wait.min(ISCSI_FULL_WAIT);
+        }
+        let wait: Duration = wait.max(timing.tick * timing.heartbeat_ticks * 3);
         refusal(has_waited(
             &mut self.admission.full,
             blocks,

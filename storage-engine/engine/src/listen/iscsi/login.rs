@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::Want;
 use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Export, Portal};
 use cairn_catalogue::Catalogue;
-use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX};
+use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX, TICK};
 use cairn_iscsi::wire::{Digests, Pdu, Reader};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Failure;
 use super::forward::Tunnel;
@@ -26,6 +27,8 @@ use crate::control::iscsi;
 use crate::peers::route;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
+
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// What becomes of a connection after its login.
 enum Admission {
@@ -98,7 +101,11 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
     if login.target.is_empty() {
         return Ok(Admission::Discovery(listed(engine, exports).await));
     }
-    match serve::place(engine, login).await? {
+    let place: Place = tokio::select! {
+        placed = serve::place(engine, login) => placed?,
+        () = without_quorum(engine) => return Err(Failure::unavailable("this engine knows no leader of the meta group")),
+    };
+    match place {
         Place::Here(local) => Ok(Admission::Local(local)),
         Place::Elsewhere(_, serving) if exports.iter().all(|export| export.portals.is_empty()) => {
             Ok(Admission::Redirect(serving.portal))
@@ -106,6 +113,18 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
         Place::Elsewhere(group, serving) => Ok(Admission::Forward(Box::new(
             Tunnel::open(engine, serving.control_address, group, login).await?,
         ))),
+    }
+}
+
+/// Returns when this engine has been unable to claim a volume for longer than an election takes. The initiator then tries another portal.
+async fn without_quorum(engine: &Engine) {
+    let mut waited: Duration = Duration::ZERO;
+    while waited < ELECTION_TIME_MAX {
+        sleep(TICK).await;
+        waited = match engine.meta.has_leader() {
+            true => Duration::ZERO,
+            false => waited + TICK,
+        };
     }
 }
 

@@ -1,8 +1,10 @@
 //! INQUIRY and the vital product data pages (SPC-4, sections 6.6 and 7.8; SBC-3, section 6.6).
 //!
-//! Initiators recognise a disk and its paths by these identifiers, so they depend on the target's name alone and must never change.
+//! Initiators recognise a disk and its paths by these identifiers, so they depend on the target's name and the stored type
+//! alone, and must never change.
 
 use bytes::BufMut;
+use cairn_api::iscsi::Export;
 use sha2::{Digest as _, Sha256};
 
 use super::medium::ATOMIC_BYTES_MAX;
@@ -43,11 +45,17 @@ pub(super) fn naa(target: &str) -> u64 {
     3 << 60 | number(&Sha256::digest(target)[..8]) >> 4
 }
 
+/// Of type 6 (IEEE Registered Extended), which Windows clusters ask for. The company id is a locally administered one.
+fn naa6(target: &str) -> Vec<u8> {
+    let digest = Sha256::digest(target);
+    [&[0x60, 0x2c, 0xa1, 0xe0 | digest[0] >> 4][..], &digest[1..13]].concat()
+}
+
 fn page(request: &Request<'_>, code: u8) -> Result<Vec<u8>, Sense> {
     Ok(match code {
         0x00 => vec![0x00, 0x80, 0x83, 0xb0, 0xb1, 0xb2],
         0x80 => format!("{:016x}", naa(&request.export.target)).into_bytes(),
-        0x83 => identification(&request.export.target, request.port),
+        0x83 => identification(request.export, request.port),
         0xb0 => block_limits(),
         // The medium does not rotate.
         0xb1 => [&[0, 1][..], &[0; 58]].concat(),
@@ -57,11 +65,16 @@ fn page(request: &Request<'_>, code: u8) -> Result<Vec<u8>, Sense> {
     })
 }
 
-fn identification(target: &str, port: u8) -> Vec<u8> {
+fn identification(export: &Export, port: u8) -> Vec<u8> {
+    let target: &str = &export.target;
+    let disk: Vec<u8> = match export.has_naa6 {
+        true => naa6(target),
+        false => naa(target).to_be_bytes().into(),
+    };
     let designator = |code_set: u8, kind: u8, value: &[u8]| with_length(&[code_set, kind, 0], 1, value);
     [
         // The disk: NAA, and T10 vendor id.
-        designator(0x01, 0x03, &naa(target).to_be_bytes()),
+        designator(0x01, 0x03, &disk),
         designator(0x02, 0x01, format!("CAIRN   {:016x}", naa(target)).as_bytes()),
         // The port: its number, its group, its name.
         designator(0x51, 0x94, &[0, 0, 0, port]),
@@ -90,4 +103,24 @@ fn block_limits() -> Vec<u8> {
     body.put_u32(ATOMIC_BYTES_MAX / 512);
     body.resize(60, 0);
     body
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_identifiers_of_a_target_never_change() {
+        let first = |has_naa6: bool| -> String {
+            let export: Export = Export {
+                target: "abc".to_owned(),
+                has_naa6,
+                ..Export::default()
+            };
+            let page: Vec<u8> = identification(&export, 1);
+            Vec::from_iter(page[4..][..page[3].into()].iter().map(|byte| format!("{byte:02x}"))).concat()
+        };
+        assert_eq!(first(false), "3ba7816bf8f01cfe");
+        assert_eq!(first(true), "602ca1eb7816bf8f01cfea414140de5d");
+    }
 }
