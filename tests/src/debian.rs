@@ -10,27 +10,35 @@ use crate::binaries::caches;
 use crate::command::Tool;
 
 /// Its own NFS-Ganesha 6.5 refuses to reopen a new read-only file, which breaks `git clone`. Its backports have a later one.
-const GANESHA_RELEASE: &str = "trixie";
+pub const GANESHA_RELEASE: &str = "trixie";
 /// NFS-Ganesha, its module for local filesystems, and its RPC library. Cairn's safety depends on their internals, so a change of these
 /// needs the long forms of the NFS suite. Debian signs its packages' checksums, and never uses a version twice.
-const GANESHA: [(&str, &str); 3] = [
+pub const GANESHA: [(&str, &str); 3] = [
     ("nfs-ganesha", "15.13-4~bpo13+1"),
     ("nfs-ganesha-vfs", "15.13-4~bpo13+1"),
     ("libntirpc15.11", "15.11-3~bpo13+2"),
 ];
-/// Debian's archive as it was when it had those versions.
-const ARCHIVE: &str = "http://snapshot.debian.org/archive/debian/20270104T000000Z";
-/// The environment variable with another one, such as a mirror of it.
+/// When Debian had those versions.
+const GANESHA_TIME: &str = "20270104T000000Z";
+/// Debian's archive as it was at the time that follows this.
+const ARCHIVE: &str = "http://snapshot.debian.org/archive/debian/";
+/// The environment variable with another one, such as a mirror of it. It replaces all times.
 const ARCHIVE_VARIABLE: &str = "CAIRN_DEBIAN_ARCHIVE";
 
 /// Replaces `root` with the packages and their dependencies. An empty `release` is this machine's. A package may be `NAME=VERSION`.
 pub fn unpack(root: &Path, architecture: &str, release: &str, packages: &[&str]) -> Result<()> {
     eprintln!("unpacking for {architecture}: {}", packages.join(", "));
-    let archive: String = std::env::var(ARCHIVE_VARIABLE).unwrap_or_else(|_| ARCHIVE.to_owned());
+    unpack_as_of(GANESHA_TIME, root, architecture, release, packages)
+}
+
+/// The same for versions that Debian had at this time.
+pub fn unpack_as_of(time: &str, root: &Path, architecture: &str, release: &str, packages: &[&str]) -> Result<()> {
+    let archives: String =
+        std::env::var(ARCHIVE_VARIABLE).unwrap_or_else(|_| format!("{ARCHIVE}{time} {ARCHIVE}{GANESHA_TIME}"));
     Tool::new("bash")
         .args(["-euo", "pipefail", "-c", include_str!("unpack.sh"), "unpack"])
         .arg(root)
-        .args([architecture, release, &archive])
+        .args([architecture, release, &archives])
         .args(packages)
         .timeout(Duration::from_secs(1800))
         .ok()

@@ -1,13 +1,14 @@
 # Unpacks packages for the architecture $2, with what they depend on, into $1: from this machine's sources, and without running any of them.
 # $3 is a release of Debian, with its backports, or empty for this machine's.
-# $4 is an archive of earlier packages, for a backport that those sources no longer have.
-root=$1 architecture=$2 release=$3 archive=$4 apt=$1.apt sources=() keys=/usr/share/keyrings/debian-archive-keyring.gpg
+# $4 lists archives of earlier packages, for versions that those sources no longer have.
+root=$1 architecture=$2 release=$3 archives=$4 apt=$1.apt sources=() keys=/usr/share/keyrings/debian-archive-keyring.gpg
 shift 4
 rm -rf "$root" "$apt/archives"
 mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$root/var/lib/dpkg/info"
 : >"$apt/status"
+own=$(. /etc/os-release && echo "$VERSION_CODENAME")
+: >"$apt/sources.list"
 if [[ -n $release ]]; then
-    own=$(. /etc/os-release && echo "$VERSION_CODENAME")
     apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' | sort -u |
         sed -En "s,(.*) $own(-security)?\$,deb [signed-by=$keys] \1 $release\2 main,p" |
         sed -n "p; s, $release , $release-backports ,p" >"$apt/sources.list"
@@ -21,8 +22,13 @@ get() {
 get update || true
 download() { get install --download-only --no-install-recommends -y "$@"; }
 download "$@" || {
-    [[ -n $release ]]
-    echo "deb [signed-by=$keys check-valid-until=no] $archive $release-backports main" >>"$apt/sources.list"
+    [[ $* == *=* ]]
+    [[ -n $release ]] || sources=(-o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=-)
+    for archive in $(printf '%s\n' $archives | sort -u); do
+        printf "deb [signed-by=$keys check-valid-until=no] %s %s main\n" "$archive" "${release:-$own}" \
+            "$archive" "${release:-$own}-updates" ${release:+"$archive" "$release-backports"} \
+            "$(sed -E 's,/debian(/|$),/debian-security\1,' <<<"$archive")" "${release:-$own}-security"
+    done >>"$apt/sources.list"
     get update || true
     download "$@"
 }

@@ -334,6 +334,9 @@ fn ensure_apart(title: &str, module: &str, programs: &'static [Program]) -> Resu
     Ok(dir)
 }
 
+/// What a release builds the sidecars with. Any other Go fetches it.
+const RELEASE_TOOLCHAIN: &str = "go1.26.8";
+
 /// Builds the sidecars of a source tree for an architecture, into `dir`.
 pub fn build_sidecars(source: &Path, architecture: &str, dir: &Path) -> Result<()> {
     check_go()?;
@@ -342,6 +345,7 @@ pub fn build_sidecars(source: &Path, architecture: &str, dir: &Path) -> Result<(
             let mut command: Command = go(batch.module);
             command
                 .current_dir(source.join(MODULES).join(batch.module))
+                .env("GOTOOLCHAIN", RELEASE_TOOLCHAIN)
                 .env("GOARCH", architecture);
             build(dir, command, &[], &Vec::from_iter(batch.programs), activity)
         })

@@ -35,7 +35,7 @@ impl System {
         Ok(Path::new("/").join(file.strip_prefix(&self.0)?))
     }
 
-    pub(super) fn dpkg_query(&self) -> Tool {
+    pub(crate) fn dpkg_query(&self) -> Tool {
         Tool::new("dpkg-query").arg("--admindir").arg(self.file("var/lib/dpkg"))
     }
 }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_support::apt::{self, RSYNC, ZIP};
 use cairn_support::{go, progress, root};
-use cairn_tests::{Binaries, Tool, debian};
+use cairn_tests::{Binaries, Tool};
 use serde_json::Value;
 
 use super::chart;
 use super::folder::Folder;
+use super::pins::Set;
 use super::source::{self, Source};
 use super::toolchain::{PLATFORMS, Platform, Toolchain};
 use crate::deb::{self, Edition};
@@ -87,9 +88,9 @@ fn write_images(
         }
         let [debian, sidecars, ganesha] =
             ["debian", "sidecars", "ganesha"].map(|name| work.join(format!("{name}-{architecture}")));
-        let system = System::unpack(&debian, architecture, &image::PACKAGES.map(|package| package.name))?;
+        let system: System = Set::Tools.unpack(&source.dir, &debian, architecture)?;
         go::build_sidecars(&source.dir, architecture, &sidecars)?;
-        debian::unpack_ganesha(&ganesha, architecture)?;
+        let ganesha: System = Set::Ganesha.unpack(&source.dir, &ganesha, architecture)?;
         progress::during(&format!("the images for {architecture}"), |_| {
             let (mut image, inventory) = image::assemble(&Parts {
                 system: &system,
@@ -101,7 +102,7 @@ fn write_images(
             })?;
             all.merge(inventory);
             manifests[0].push(layouts[0].image(&image, architecture)?);
-            all.merge(image::ganesha::add(&mut image, &System::open(&ganesha)?)?);
+            all.merge(image::ganesha::add(&mut image, &ganesha)?);
             manifests[1].push(layouts[1].image(&image, architecture)?);
             Ok(())
         })?;

@@ -1,13 +1,14 @@
 //! `cargo xtask release`: all that a release consists of, from the last commit.
 //!
-//! Nothing of the time, the user or the paths of a build gets into it. Two builds are equal to the bit if Debian's packages and Go have the same
-//! versions; the bill of materials names them.
+//! Nothing of the time, the user or the paths of a build gets into it. All that it downloads is pinned, so two builds are equal to the bit if the
+//! machines have the same GCC and C library.
 
 mod arm64;
 mod artifacts;
 pub mod chart;
 pub mod folder;
 mod krew;
+mod pins;
 mod source;
 mod toolchain;
 
@@ -29,8 +30,12 @@ use folder::Folder;
     cargo xtask release --version 1.0.0 --push registry.example.com/storage")]
 pub struct Options {
     /// What the programs, the image and the chart say that they are: 1.0.0, or 1.0.0-rc.1.
-    #[arg(long, value_parser = parse_version)]
+    #[arg(long, value_parser = parse_version, required = false, required_unless_present = "update_pins")]
+    #[arg(default_value_if("update_pins", "true", "0.0.0"))]
     version: String,
+    /// Builds nothing, but pins the newest versions of the images' Debian packages.
+    #[arg(long, conflicts_with_all = ["version", "push", "trials"])]
+    update_pins: bool,
     /// The folder to write; an earlier release in it is replaced. [default: cairn-VERSION in the target directory]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -76,6 +81,9 @@ pub fn run(options: &Options) -> Result<()> {
         version: options.version.clone(),
     };
     let work: PathBuf = place(&options.work, "release")?;
+    if options.update_pins {
+        return pins::update(&work);
+    }
     if !options.trials.is_empty() {
         folder.verify()?;
         return options.trials.iter().try_for_each(|trial| match trial {
@@ -84,6 +92,7 @@ pub fn run(options: &Options) -> Result<()> {
             Trial::Krew => krew::run(&folder),
         });
     }
+    pins::check_machine()?;
     if options.push.is_some() {
         push::install()?;
     }

@@ -1,0 +1,129 @@
+//! The version of each Debian package that a release unpacks for its images.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_support::root;
+use cairn_tests::{Tool, debian};
+
+use super::toolchain::{PLATFORMS, Platform};
+use crate::image::{self, System};
+
+/// After its comment and the time, each line is `SET ARCHITECTURE NAME=VERSION`.
+const FILE: &str = "xtask/release/debian.pins";
+const COMMENT: &str = "# Written by `cargo xtask release --update-pins`.";
+const TIME: &str = "time ";
+/// The programs are linked with this machine's C library, and run with the image's.
+const RELEASE: &str = "bookworm";
+
+/// Packages that are unpacked together, with all that they depend on.
+#[derive(Clone, Copy)]
+pub(super) enum Set {
+    Tools,
+    Ganesha,
+}
+
+impl Set {
+    fn prefix(self, architecture: &str) -> String {
+        match self {
+            Self::Tools => format!("tools {architecture} "),
+            Self::Ganesha => format!("ganesha {architecture} "),
+        }
+    }
+
+    fn pinned<'a>(self, file: &'a str, architecture: &str) -> Vec<&'a str> {
+        let prefix: String = self.prefix(architecture);
+        file.lines().filter_map(|line| line.strip_prefix(&prefix)).collect()
+    }
+
+    /// Replaces `dir` with exactly the packages that `source` pins.
+    pub(super) fn unpack(self, source: &Path, dir: &Path, architecture: &str) -> Result<System> {
+        let file: String = fs::read_to_string(source.join(FILE))?;
+        let time: Option<&str> = file.lines().find_map(|line| line.strip_prefix(TIME));
+        let (pinned, release): (Vec<&str>, &str) = match self {
+            Self::Tools => (self.pinned(&file, architecture), ""),
+            Self::Ganesha => (self.pinned(&file, architecture), debian::GANESHA_RELEASE),
+        };
+        println!("unpacking for {architecture}: {} pinned packages", pinned.len());
+        debian::unpack_as_of(
+            time.context("the pins have no time")?,
+            dir,
+            architecture,
+            release,
+            &pinned,
+        )
+        .context(
+            "neither this machine's sources nor Debian's archive have the pinned packages: name another archive in \
+             CAIRN_DEBIAN_ARCHIVE, or run `cargo xtask release --update-pins`",
+        )?;
+        let found: Vec<String> = versions(dir)?;
+        let others: Vec<&String> = Vec::from_iter(found.iter().filter(|own| !pinned.contains(&own.as_str())));
+        ensure!(others.is_empty(), "{FILE} does not pin {others:?}");
+        System::open(dir)
+    }
+}
+
+/// `NAME=VERSION` of each package in `dir`.
+fn versions(dir: &Path) -> Result<Vec<String>> {
+    let query: Tool = System::open(dir)?.dpkg_query();
+    let listed: String = query
+        .args(["--show", "--showformat=${Package}=${Version}\n"])
+        .ok()?
+        .stdout;
+    Ok(listed.lines().map(str::to_owned).collect())
+}
+
+pub(super) fn check_machine() -> Result<()> {
+    let system: String = fs::read_to_string("/etc/os-release")?;
+    ensure!(
+        system
+            .lines()
+            .any(|line| line.strip_prefix("VERSION_CODENAME=") == Some(RELEASE)),
+        "a release is built on Debian {RELEASE}, whose packages it pins; `cargo xtask image` builds on others"
+    );
+    Ok(())
+}
+
+/// Pins the newest versions, except for NFS-Ganesha itself.
+pub(super) fn update(work: &Path) -> Result<()> {
+    check_machine()?;
+    let now: String = Tool::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).ok()?.stdout;
+    let mut file: String = format!("{COMMENT}\n{TIME}{now}");
+    let dir: &Path = &work.join("pins");
+    for Platform(_, architecture, _) in PLATFORMS.into_iter().filter(|platform| platform.0 == "linux") {
+        for set in [Set::Tools, Set::Ganesha] {
+            match set {
+                Set::Tools => debian::unpack(dir, architecture, "", &image::PACKAGES.map(|package| package.name))?,
+                Set::Ganesha => debian::unpack_ganesha(dir, architecture)?,
+            }
+            file.extend(versions(dir)?.iter().map(|pin| set.prefix(architecture) + pin + "\n"));
+            // The lists of packages are those of one release.
+            fs::remove_dir_all(dir.with_extension("apt"))?;
+        }
+    }
+    fs::write(root().join(FILE), file)?;
+    println!("wrote {FILE}");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pins_have_the_images_tools_and_the_ganesha_that_is_tested() {
+        let file: String = fs::read_to_string(root().join(FILE)).unwrap();
+        for architecture in ["amd64", "arm64"] {
+            let [tools, ganesha]: [Vec<&str>; 2] =
+                [Set::Tools, Set::Ganesha].map(|set| set.pinned(&file, architecture));
+            for package in image::PACKAGES {
+                let start: String = format!("{}=", package.name);
+                assert!(tools.iter().any(|pin| pin.starts_with(&start)), "{start}");
+            }
+            for (name, version) in debian::GANESHA {
+                assert!(ganesha.contains(&format!("{name}={version}").as_str()), "{name}");
+            }
+        }
+    }
+}
