@@ -265,6 +265,11 @@ pub trait FrontendSession: Send {
     fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>);
     /// Moves bytes to send, in order, into `output`.
     fn take_output(&mut self, output: &mut Vec<Bytes>);
+    /// The output at which it starts no more reads, if it paces itself. Its output is then taken only while less than that waits to be
+    /// sent, so that a slow link keeps no request from being heard.
+    fn output_bytes_max(&self) -> Option<usize> {
+        None
+    }
     /// No request will come any more and no reply is owed; close once the output is sent.
     fn is_finished(&self) -> bool;
     /// What was received of the next request, with which another process can go on. `None` if the session has more state than that.

@@ -53,6 +53,8 @@ pub enum Feature {
     MountFences,
     /// iSCSI exports with an NAA identifier of type 6.
     Naa6,
+    /// The stored address of an iSCSI portal follows its engine.
+    PortalMoves,
 }
 
 impl Feature {
@@ -76,7 +78,7 @@ impl Feature {
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
-            Self::MountFences | Self::Naa6 => 12,
+            Self::MountFences | Self::Naa6 | Self::PortalMoves => 12,
         }
     }
 }

@@ -50,6 +50,11 @@ impl Sharing {
         self.writer.is_some() || self.iscsi.is_some()
     }
 
+    /// Whether its export has an NAA identifier of type 6. Initiators know a disk by that, so only the first export can choose.
+    pub const fn gets_naa6(&self, is_wanted: bool) -> bool {
+        self.had_naa6 || (is_wanted && self.term == 0)
+    }
+
     /// Detaches all clients, and ends the export.
     pub(crate) fn end(&mut self) {
         if self.is_active() {
@@ -136,4 +141,11 @@ pub enum SharingChange {
     },
     /// Advances a node's fence to this generation and stage, unless it is further already. Since version 12 of the rules.
     Mount(MountFence),
+    /// Gives the portal on a node, if the export has one, another address. Since version 12 of the rules.
+    MovePortal {
+        /// The engine's name.
+        node: String,
+        /// Where it listens now.
+        address: String,
+    },
 }

@@ -31,13 +31,18 @@ pub fn problems(config: &Config) -> Vec<String> {
         problems.push(error.to_string());
     }
     problems.extend(config.replication_address().err().map(|error| error.to_string()));
-    problems.extend(config.portal_address().err().map(|error| error.to_string()));
     problems.extend(keys(config));
     problems.extend(disks(config));
     if !is_running(&config.data_dir) {
         problems.extend(ports(config));
     }
     problems
+}
+
+/// What an engine with this configuration would start without.
+pub fn warnings(config: &Config) -> Vec<String> {
+    let portal = config.portal_address().err();
+    Vec::from_iter(portal.map(|error| format!("this engine would serve no iSCSI: {error}")))
 }
 
 /// Master keys, and what Vault is reached with.

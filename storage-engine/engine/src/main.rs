@@ -64,6 +64,9 @@ fn main() -> ExitCode {
         };
     }
     if args.check {
+        for warning in check::warnings(&config) {
+            eprintln!("cairn-engine: warning: {warning}");
+        }
         let problems = check::problems(&config);
         for problem in &problems {
             eprintln!("cairn-engine: {problem}");

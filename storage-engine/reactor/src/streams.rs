@@ -224,7 +224,9 @@ impl Streams {
             stream.is_peer_asked = false;
             loop {
                 stream.take_requests(context, device, &mut self.scratch_requests);
-                stream.send(context, device);
+                if stream.send(context, device) {
+                    continue;
+                }
                 if self.draining || !stream.take_held_up(context, device, &mut self.scratch_requests) {
                     break;
                 }
@@ -562,17 +564,22 @@ impl Stream {
         }
     }
 
-    /// Starts a send of all output, unless one is under way.
-    fn send(&mut self, context: &mut Context, device: DeviceId) {
-        let known = self.output.len();
+    /// Starts a send of all output, unless one is under way. True if the session may have held requests back for what it has given up.
+    fn send(&mut self, context: &mut Context, device: DeviceId) -> bool {
+        let (known, pace): (usize, Option<usize>) = (self.output.len(), self.session.output_bytes_max());
         // What a slow client cannot take yet stays with the session, which can then hold its own requests back.
-        if !self.sending || self.output_bytes <= OUTPUT_BYTES_MAX {
+        if !self.sending || self.output_bytes <= pace.unwrap_or(OUTPUT_BYTES_MAX) {
             self.session.take_output(&mut self.output);
         }
-        self.output_bytes += self.output[known..].iter().map(Bytes::len).sum::<usize>();
-        if self.sending || self.broken || self.output_bytes == 0 {
-            return;
+        let taken: usize = self.output[known..].iter().map(Bytes::len).sum();
+        self.output_bytes += taken;
+        if !self.sending && !self.broken && self.output_bytes > 0 {
+            self.start_send(context, device);
         }
+        pace.is_some_and(|most| taken >= most)
+    }
+
+    fn start_send(&mut self, context: &mut Context, device: DeviceId) {
         let buffers = std::mem::take(&mut self.output);
         let mut send = Sending::new(Rc::clone(&self.file), buffers);
         let sent = send.send_now();

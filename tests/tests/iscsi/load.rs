@@ -1,13 +1,15 @@
 //! QEMU with deep queues. Without a fault, no command is refused, and the session lasts.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::command::Ran;
+use cairn_tests::command::{Ran, system};
 use cairn_tests::net::{Clog, Fabric, Weather};
 use cairn_tests::{Cluster, ClusterOptions, Engine, Tool};
+use serde_json::Value;
 
 use crate::target::{export, with_portals};
 
@@ -16,20 +18,24 @@ fn logins(cluster: &Cluster) -> usize {
     logs.map(|log| log.matches("an iSCSI session initiator").count()).sum()
 }
 
-fn bench(cluster: &Cluster, url: &str, load: &str) -> Result<()> {
-    let before: usize = logins(cluster);
+fn bench(url: &str, load: &str) -> Result<()> {
     let bench: Tool = Tool::new("qemu-img").args(["bench", "-f", "raw", "-t", "none"]);
-    let ran: Ran = bench
-        .args(load.split(' '))
-        .arg(url)
-        .timeout(Duration::from_secs(600))
-        .ok()?;
+    let bench: Tool = bench.args(load.split(' ')).arg(url);
+    let ran: Ran = bench.timeout(Duration::from_secs(600)).ok()?;
     ensure!(!ran.text().contains("TASK_SET_FULL"), "{load}: {}", ran.text());
-    ensure!(
-        logins(cluster) == before + 1,
-        "{load}: {} logins",
-        logins(cluster) - before
-    );
+    Ok(())
+}
+
+/// Runs these loads at once, each of which must need one login.
+fn run(cluster: &Cluster, url: &str, loads: &[&str]) -> Result<()> {
+    let before: usize = logins(cluster);
+    thread::scope(|scope| {
+        let running = Vec::from_iter(loads.iter().map(|load| scope.spawn(|| bench(url, load))));
+        let mut ended = running.into_iter().map(thread::ScopedJoinHandle::join);
+        ended.try_for_each(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })?;
+    let count: usize = logins(cluster) - before;
+    ensure!(count == loads.len(), "{loads:?}: {count} logins");
     Ok(())
 }
 
@@ -44,7 +50,7 @@ fn a_full_queue_needs_one_login_and_meets_no_refusal() -> Result<()> {
             ("1GiB", "-d 128 -s 4M -c 160"),
         ] {
             cluster.json(&["volume", "limit", "disk", "--bandwidth", bandwidth])?;
-            bench(cluster, &url, load)?;
+            run(cluster, &url, &[load])?;
         }
         Ok(())
     })
@@ -66,22 +72,40 @@ fn a_full_queue_on_a_capped_storage_network_needs_one_login() -> Result<()> {
         outside.config.iscsi = outside.config.iscsi.map(|(port, _)| (port, "10.78.0.0/24"));
         outside.start()?;
         cluster.wait_ready()?;
-        let url: String = cluster.engines[0].iscsi_url("", &export(cluster, "disk", &["--multipath"])?);
+        // The only replica is at the portal, so the initiators have its link to themselves.
+        cluster.json(&[
+            "volume",
+            "create",
+            "disk",
+            "--size",
+            "128MiB",
+            "--replicas",
+            "1",
+            "--near",
+            "a",
+        ])?;
+        let exported: Value = cluster.json(&["volume", "export", "disk", "--iscsi", "--multipath"])?;
+        let url: String = cluster.engines[0].iscsi_url("", exported["target"].as_str().unwrap_or_default());
         let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
         let listed: String = Tool::new("iscsi-ls").arg(&portal).ok()?.stdout;
         let counts: [usize; 2] = ["Portal:", "Portal:10.77.0."].map(|words| listed.matches(words).count());
         ensure!(counts == [2, 2], "{listed}");
 
-        let clog: Clog = Clog {
-            rate_kbit: 100_000,
-            wait_ms: 50,
-        };
+        // Each queue takes longer to cross the link than QEMU waits for the answer to its ping. It would not read holes.
+        run(cluster, &url, &["-w -d 8 -s 1M -c 80 --pattern 7"])?;
+        let clients: &str = "qdisc add dev bridge root tbf rate 25mbit burst 128k latency 50ms";
+        Tool::new(system("tc")).args(clients.split(' ')).ok()?;
         fabric.set(&Weather {
-            clogged: (0..3).map(|engine| (engine, clog)).collect(),
+            clogged: [(
+                0,
+                Clog {
+                    rate_kbit: 25_000,
+                    wait_ms: 50,
+                },
+            )]
+            .into(),
             ..Weather::default()
         })?;
-        ["-w -d 128 -s 512k -c 140", "-d 128 -s 512k -c 140"]
-            .into_iter()
-            .try_for_each(|load| bench(cluster, &url, load))
+        run(cluster, &url, &["-w -d 128 -s 640k -c 136", "-d 128 -s 640k -c 128"])
     })
 }

@@ -29,6 +29,17 @@ fn await_states(cluster: &Cluster, volume: &str, third: &str, has_warning: bool)
     })
 }
 
+/// Waits for so many portals at the first address, and at the third engine's new one.
+fn await_discovery(cluster: &Cluster, expected: [usize; 2]) -> Result<()> {
+    let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
+    wait::until(&format!("discovery lists {expected:?} portals"), TIMEOUT, || {
+        let listed: String = Tool::new("iscsi-ls").arg(&portal).ok()?.stdout;
+        let counts: [usize; 2] = ["Portal:127.0.0.1:", "Portal:127.0.0.9:"].map(|words| listed.matches(words).count());
+        ensure!(counts == expected, "{listed}");
+        Ok(())
+    })
+}
+
 #[test]
 fn discovery_and_status_follow_the_portals_and_a_long_name_can_log_in() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
@@ -40,17 +51,18 @@ fn discovery_and_status_follow_the_portals_and_a_long_name_can_log_in() -> Resul
         await_states(cluster, volume, "unreachable", false)?;
         move_portal(cluster, port, None)?;
         await_states(cluster, volume, "dead", true)?;
+        await_discovery(cluster, [2, 0])?;
         cluster.engines[2].kill()?;
         move_portal(cluster, port, Some("127.0.0.9"))?;
         await_states(cluster, volume, "listening", false)?;
-        let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
-        wait::until("discovery has the new address", TIMEOUT, || {
-            let listed: String = Tool::new("iscsi-ls").arg(&portal).ok()?.stdout;
-            let counts: [usize; 2] =
-                ["Portal:127.0.0.1:", "Portal:127.0.0.9:"].map(|address| listed.matches(address).count());
-            ensure!(counts == [2, 1], "{listed}");
+        await_discovery(cluster, [2, 1])?;
+        wait::until("the new address is stored", TIMEOUT, || {
+            let listed: Value = cluster.json(&["volume", "list"])?;
+            ensure!(listed.to_string().contains("127.0.0.9:"), "{listed}");
             Ok(())
-        })
+        })?;
+        cluster.engines[2].kill()?;
+        await_discovery(cluster, [2, 1])
     })
 }
 

@@ -26,15 +26,18 @@ const PLAN: Plan = Plan {
 #[test]
 fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -> Result<()> {
     with_cluster(Old, |cluster| {
-        for volume in ["db", "lun", "sleeper"] {
+        for volume in ["db", "sql_lun", "sleeper"] {
             cluster.create_volume(volume, 4 << 20)?;
         }
         fs::write(
             cluster.dir().join("chap.toml"),
             format!("user = 'host'\nsecret = '{SECRET}'\n"),
         )?;
-        cairn(cluster, "volume export lun --iscsi --multipath --chap-file chap.toml")?;
-        let target: Value = cluster.volume("lun")?["iscsi_target"].take();
+        cairn(
+            cluster,
+            "volume export sql_lun --iscsi --multipath --chap-file chap.toml",
+        )?;
+        let target: Value = cluster.volume("sql_lun")?["iscsi_target"].take();
         let target: &str = target.as_str().context("no target")?;
         let identifiers: String = log_in(&cluster.engines[1], target)?;
         put_to_sleep(cluster)?;
@@ -42,7 +45,12 @@ fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -
         upgrade_under_a_relayed_client(cluster)?;
 
         cluster.use_binaries(&New.binaries()?);
-        cairn(cluster, "volume export lun --iscsi")?;
+        log_in(&cluster.engines[1], target)?;
+        cairn(cluster, "volume unexport sql_lun")?;
+        cairn(
+            cluster,
+            "volume export sql_lun --iscsi --multipath --chap-file chap.toml",
+        )?;
         ensure!(
             log_in(&cluster.engines[1], target)? == identifiers,
             "the disk has changed"

@@ -1184,7 +1184,7 @@ pub struct IscsiPortal {
     pub port: u32,
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    /// As host:port. Unless the state is LISTENING, it is the address at the time of the export.
+    /// As host:port. Unless the state is LISTENING, it is the last one that was stored.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
     /// Set only by GetVolume.

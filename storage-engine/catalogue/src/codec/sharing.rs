@@ -85,6 +85,9 @@ pub(super) fn command_to_wire(group: GroupId, change: SharingChange) -> wire::Sh
         SharingChange::Export(None) => (Kind::Unexport(true), None),
         SharingChange::Serve { engine, term } => (Kind::ServeAfterTerm(term), Some(engine)),
         SharingChange::Mount(fence) => (Kind::Mount(fence), None),
+        SharingChange::MovePortal { node, address } => {
+            (Kind::MovePortal(wire::Portal { port: 0, node, address }), None)
+        }
     };
     wire::Share {
         group: group.get(),
@@ -106,6 +109,7 @@ pub(super) fn command_from_wire(message: wire::Share) -> Result<Command, CodecEr
         Kind::Unexport(_) => SharingChange::Export(None),
         Kind::ServeAfterTerm(term) => SharingChange::Serve { engine: client?, term },
         Kind::Mount(fence) => SharingChange::Mount(fence),
+        Kind::MovePortal(wire::Portal { node, address, .. }) => SharingChange::MovePortal { node, address },
     };
     Ok(Command::Share(GroupId(message.group), change))
 }

@@ -27,6 +27,12 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
     let next_term: u64 = floor.max(sharing.term + 1);
     match (change, &known.sharing.iscsi) {
         (SharingChange::Mount(fence), _) => advance(catalogue, &mut sharing, fence)?,
+        (SharingChange::MovePortal { node, address }, _) => {
+            let mut portals = sharing.iscsi.iter_mut().flat_map(|export| &mut export.portals);
+            if let Some(portal) = portals.find(|portal| portal.node == *node) {
+                portal.address.clone_from(address);
+            }
+        }
         (SharingChange::Attach { client, instead_of }, None) => {
             attach(&mut sharing, name, client, *instead_of)?;
         }
@@ -39,8 +45,7 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
         (SharingChange::Export(Some(export)), before) if known.sharing.clients().next().is_none() => {
             check(export)?;
             let id: u64 = before.as_ref().map_or(next_term, |before| before.id);
-            // Initiators know a disk by its identifier, so only a volume's first export chooses it.
-            let has_naa6: bool = sharing.had_naa6 || (export.has_naa6 && sharing.term == 0);
+            let has_naa6: bool = sharing.gets_naa6(export.has_naa6);
             sharing.had_naa6 = has_naa6;
             sharing.iscsi = Some(Box::new(Export {
                 id,

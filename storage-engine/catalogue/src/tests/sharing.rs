@@ -38,7 +38,7 @@ fn mount(node: &str, generation: u64, stage: FenceStage) -> SharingChange {
 }
 
 fn change() -> impl Strategy<Value = SharingChange> {
-    (0..15, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
+    (0..16, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
         let client: Sharer = Sharer { name, generation };
         match kind {
             0..4 => SharingChange::Attach {
@@ -52,6 +52,10 @@ fn change() -> impl Strategy<Value = SharingChange> {
             10 => mount(&client.name, generation, FenceStage::Begun),
             11 => mount(&client.name, generation, FenceStage::Complete),
             12 => mount(&client.name, generation, FenceStage::Remounted),
+            13 => SharingChange::MovePortal {
+                node: format!("n{generation}"),
+                address: client.name,
+            },
             _ => SharingChange::Export(None),
         }
     })

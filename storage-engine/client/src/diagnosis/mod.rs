@@ -127,7 +127,9 @@ fn portals(found: &mut Found, seen: &Observation) {
         .collect();
     let is_dead = |portal: &IscsiPortal| !listening.contains(portal.node.as_str());
     let volumes = seen.cluster.volumes.iter();
-    let affected = volumes.filter(|volume| volume.iscsi_portals.iter().any(is_dead));
+    let affected = volumes.filter(|volume| {
+        volume.iscsi_portals.iter().any(is_dead) || (!volume.iscsi_target.is_empty() && listening.is_empty())
+    });
     let verb: [&str; 2] = ["has a dead iSCSI portal", "have a dead iSCSI portal"];
     found.add_volumes("IscsiPortalDead", verb, affected);
 }

@@ -59,6 +59,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("RebuildsPaused", |it| it.health.rebuilds.get_or_insert_default().paused = true),
     ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
     ("IscsiPortalDead", |it| portal(it, Some(""))),
+    ("IscsiPortalDead", |it| { info(it).iscsi_address = Some(String::new()); volume(it).iscsi_target = "iqn".to_owned(); }),
     ("IscsiPortalDead", |it| volume(it).iscsi_portals.push(api::IscsiPortal::default())),
     ("QuotaNearlyUsed", |it| quota(it, 8, 10)),
     ("QuotaNearlyUsed", |it| quota(it, 1, 0)),

@@ -1,7 +1,6 @@
 //! iSCSI exports on the meta leader: their settings and portals, and which engine serves each one (RFC 0009).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
@@ -14,22 +13,13 @@ use tonic::Status;
 
 use super::admission::Trial;
 use super::sharing::{acquire, by_id, commit, fence, granted};
+use crate::peers::portal::probe;
 use crate::peers::{feature_gates, lookup, route, volume_state};
 use crate::state::Engine;
-use crate::state::channels::Channels;
 use crate::tasks::SpawnBoxed as _;
 
-/// An engine that does not answer for so long no longer serves its exports.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Engines without a replica become portals until a target has so many.
 const PORTALS_WANTED: usize = 3;
-
-/// Asks an engine for its listener, and whether it serves the volume.
-pub(crate) async fn probe(channels: &Channels, control_address: &str, group: GroupId) -> Option<api::GetPortalReply> {
-    let mut client = channels.client(control_address).ok()?;
-    let call = client.get_portal(api::GetPortalRequest { volume_id: group.get() });
-    Some(tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?.into_inner())
-}
 
 /// Lets `asking` serve the export, unless another engine still does.
 pub(super) async fn choose_engine(
@@ -73,7 +63,7 @@ pub(super) async fn check_before_waking(
         return Ok(());
     };
     portals(engine, &catalogue, volume).await?;
-    let export: Box<Export> = settings(&catalogue, volume, request.clone()).into();
+    let export: Box<Export> = settings(engine, &catalogue, volume, request.clone()).into();
     let mut trial: Trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
     trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))
@@ -106,11 +96,10 @@ pub(super) async fn export(
     }
     let portals: Vec<Portal> = portals(engine, &catalogue, volume).await?;
     let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
-    let mut export: Export = settings(&catalogue, volume, request);
+    let mut export: Export = settings(engine, &catalogue, volume, request);
     if multipath {
         export.portals = portals;
     }
-    export.has_naa6 = feature_gates::are_known(engine, &catalogue, Feature::Naa6);
     let exported: VolumeRecord = commit(
         engine,
         volume.group,
@@ -134,14 +123,21 @@ pub(super) async fn export(
 }
 
 /// A valid iSCSI name (RFC 7143, section 4.2.7). Its end keeps an initiator that logs in again from reaching another volume.
-fn target_name(volume: &str, cluster: &str, group: GroupId) -> String {
+/// Earlier releases left underscores in, and a disk's identifier follows from the name, so only a disk with NAA type 6 loses them.
+fn target_name(volume: &str, cluster: &str, group: GroupId, has_naa6: bool) -> String {
     let end: String = format!(".{cluster:.8}-{group}");
-    let mut name: String = format!("iqn.2026-12.storage.cairn:{}", volume.replace('_', "-"));
+    let volume: &str = &volume.replace('_', if has_naa6 { "-" } else { "_" });
+    let mut name: String = format!("iqn.2026-12.storage.cairn:{volume}");
     name.truncate(NAME_BYTES_MAX - end.len());
     name + &end
 }
 
-fn settings(catalogue: &Catalogue, volume: &VolumeRecord, request: api::ExportVolumeRequest) -> Export {
+fn settings(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    request: api::ExportVolumeRequest,
+) -> Export {
     let cluster: String = catalogue
         .cluster
         .as_ref()
@@ -150,10 +146,11 @@ fn settings(catalogue: &Catalogue, volume: &VolumeRecord, request: api::ExportVo
     let credential = |api::ChapCredential { user, secret }| Credential { user, secret };
     let kept: Option<&Export> = volume.sharing.iscsi.as_deref().filter(|_| request.keep);
     let mut export: Export = kept.cloned().unwrap_or_default();
+    export.has_naa6 = (volume.sharing).gets_naa6(feature_gates::are_known(engine, catalogue, Feature::Naa6));
     // Initiators know a disk by its target's name. Nobody can have logged in to one that is too long.
     export.target = match volume.sharing.iscsi.as_deref() {
         Some(before) if before.target.len() <= NAME_BYTES_MAX => before.target.clone(),
-        _ => target_name(&volume.name, &cluster, volume.group),
+        _ => target_name(&volume.name, &cluster, volume.group, export.has_naa6),
     };
     if !request.initiators.is_empty() {
         export.initiators = request.initiators.iter().map(|name| name.to_lowercase()).collect();
@@ -218,9 +215,10 @@ mod tests {
 
     #[test]
     fn a_target_name_is_valid_and_tells_volumes_apart() {
-        let name = |volume: &str, group: u64| target_name(volume, "0123abcd-ef", GroupId(group));
+        let name = |volume: &str, group: u64| target_name(volume, "0123abcd-ef", GroupId(group), true);
         assert_eq!(name("data", 2), "iqn.2026-12.storage.cairn:data.0123abcd-2");
         assert_eq!(name("sql_data", 3), "iqn.2026-12.storage.cairn:sql-data.0123abcd-3");
+        assert!(target_name("sql_data", "0123abcd", GroupId(3), false).contains(":sql_data."));
         let long: [String; 2] = [4, 5].map(|group| name(&"a".repeat(253), group));
         assert!(long[0].len() == NAME_BYTES_MAX && long[0] != long[1]);
     }

@@ -20,7 +20,7 @@ mod freeze;
 mod health;
 mod hung;
 mod inheritance;
-pub(crate) mod iscsi;
+mod iscsi;
 mod lost;
 mod mounts;
 mod moves;

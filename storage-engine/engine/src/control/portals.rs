@@ -5,7 +5,7 @@ use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use futures::future::join_all;
 
-use super::iscsi::probe;
+use crate::peers::portal;
 use crate::state::Engine;
 
 /// `GetPortal`.
@@ -25,7 +25,7 @@ pub(super) fn own(engine: &Engine, group: GroupId) -> api::GetPortalReply {
     reply
 }
 
-/// What the engines of an export have answered, by name. One that has left the cluster has no listener.
+/// What the engines of an export have answered, by name.
 pub(super) struct Answers(Vec<(String, Option<api::GetPortalReply>)>);
 
 impl Answers {
@@ -38,10 +38,7 @@ impl Answers {
         let serving: Option<String> = volume.sharing.writer.as_ref().map(|writer| writer.name.clone());
         names.extend(serving.filter(|name| !names.contains(name)));
         let ask = |name: String| async move {
-            let reply: Option<api::GetPortalReply> = match catalogue.node_by_name(&name) {
-                Some(node) => probe(&engine.channels, &node.control_address, volume.group).await,
-                None => Some(api::GetPortalReply::default()),
-            };
+            let reply: Option<api::GetPortalReply> = portal::ask(engine, catalogue, &name, volume.group).await;
             (name, reply)
         };
         Self(join_all(names.into_iter().map(ask)).await)

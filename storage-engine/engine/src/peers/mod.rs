@@ -31,6 +31,7 @@ pub(crate) mod lost;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod pools;
+pub(crate) mod portal;
 pub(crate) mod purge;
 pub(crate) mod quorum;
 pub(crate) mod remains;

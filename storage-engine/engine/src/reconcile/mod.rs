@@ -28,6 +28,7 @@ pub mod openings;
 mod own_report;
 mod planner;
 pub(crate) mod points;
+mod portals;
 mod refound;
 mod registration;
 pub(crate) mod repairs;

@@ -85,6 +85,7 @@ pub async fn run(engine: Arc<Engine>) {
         super::metering::run(&engine),
         super::tiers::run(&engine),
         super::stalls::run(&engine),
+        super::portals::run(&engine),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

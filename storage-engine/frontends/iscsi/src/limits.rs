@@ -6,8 +6,10 @@ use std::time::Duration;
 pub const COMMANDS_MAX: u32 = 128;
 /// The data that a session asks for with R2Ts, until its commands end. Later commands wait for their R2T.
 pub const SOLICITED_BYTES_MAX: usize = 32 << 20;
-/// The data that waits to be sent, beyond which a session's commands wait.
-pub const UNSENT_BYTES_MAX: usize = 16 << 20;
+/// Of that, what has been asked for and has not arrived.
+pub const EXPECTED_BYTES_MAX: u32 = 8 << 20;
+/// The data that waits to be sent, beyond which a session's reads wait.
+pub const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// The data of one command, as the Block Limits page reports it.
 pub const TRANSFER_BYTES_MAX: u32 = 8 << 20;
 /// `MaxRecvDataSegmentLength` and the highest `FirstBurstLength`.
@@ -32,3 +34,5 @@ pub const PROBE_TICKS: u64 = 4;
 pub const PING_TICKS: u64 = 10;
 /// Ticks of silence before its session is closed.
 pub const SILENCE_TICKS_MAX: u64 = 60;
+/// Ticks for which solicited data may keep an initiator's later requests from being sent.
+pub const OVERTAKING_TICKS: u64 = 3;

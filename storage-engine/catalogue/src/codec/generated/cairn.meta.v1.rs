@@ -840,7 +840,7 @@ pub struct Share {
     pub group: u64,
     #[prost(message, optional, tag = "2")]
     pub client: ::core::option::Option<Sharer>,
-    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     pub kind: ::core::option::Option<share::Kind>,
 }
 /// Nested message and enum types in `Share`.
@@ -861,6 +861,9 @@ pub mod share {
         ServeAfterTerm(u64),
         #[prost(message, tag = "9")]
         Mount(super::MountFence),
+        /// without a port
+        #[prost(message, tag = "10")]
+        MovePortal(super::Portal),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,7 +17,8 @@ use tonic::{Code, Status, Streaming};
 
 use super::Failure;
 use super::serve::{self, Place};
-use crate::control::{Forwarded, iscsi};
+use crate::control::Forwarded;
+use crate::peers::portal;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -67,7 +68,7 @@ impl Tunnel {
         let (reading, writing) = stream.split();
         let mut reading = tokio::io::BufReader::with_capacity(BUFFER_BYTES, reading);
         let watch = async {
-            while iscsi::probe(&engine.channels, &self.control_address, self.group)
+            while portal::probe(&engine.channels, &self.control_address, self.group)
                 .await
                 .is_some_and(|portal| portal.generation > 0)
             {

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::Want;
-use cairn_api::ids::GroupId;
 use cairn_api::iscsi::{Export, Portal};
 use cairn_catalogue::Catalogue;
 use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX, TICK};
 use cairn_iscsi::wire::{Digests, Pdu, Reader};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
-use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -23,8 +21,7 @@ use super::forward::Tunnel;
 use super::serve::{self, Local, Place, exported};
 use crate::config::Config;
 use crate::config::Listener;
-use crate::control::iscsi;
-use crate::peers::route;
+use crate::peers::{portal, route};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -174,32 +171,18 @@ fn access(config: &Config, login: &Established, exports: &[Export]) -> Result<Ac
     })
 }
 
-/// With the addresses that the portals' engines have now. One that does not answer keeps the address that it had at the export.
+/// With the addresses that the portals' engines have now, and without dead portals. One that does not answer has its stored address.
 async fn listed(engine: &Engine, exports: Vec<Export>) -> Vec<ListedTarget> {
-    let catalogue: Arc<Catalogue> = engine.meta.view();
     let portals = exports.iter().flat_map(|export| &export.portals);
     let nodes: BTreeSet<&str> = portals.map(|portal| portal.node.as_str()).collect();
-    let mut questions = Vec::new();
-    for node in nodes.into_iter().filter_map(|name| catalogue.node_by_name(name)) {
-        questions.push(async {
-            let reply = iscsi::probe(&engine.channels, &node.control_address, GroupId(0)).await?;
-            Some((node.name.clone(), reply.address))
-        });
-    }
-    let current: BTreeMap<String, String> = join_all(questions).await.into_iter().flatten().collect();
+    let current: BTreeMap<String, String> = portal::addresses(engine, &engine.meta.view(), nodes).await;
     let address = |portal: Portal| {
-        (
-            current
-                .get(&portal.node)
-                .filter(|own| !own.is_empty())
-                .cloned()
-                .unwrap_or(portal.address),
-            portal.port,
-        )
+        let address: String = current.get(&portal.node).cloned().unwrap_or(portal.address);
+        (!address.is_empty()).then_some((address, portal.port))
     };
     let target = |export: Export| ListedTarget {
         name: export.target,
-        portals: export.portals.into_iter().map(address).collect(),
+        portals: export.portals.into_iter().filter_map(address).collect(),
     };
     exports.into_iter().map(target).collect()
 }

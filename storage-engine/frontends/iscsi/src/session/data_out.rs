@@ -4,14 +4,14 @@
 //! a page, are gathered first. So a broken connection never leaves half of a database's page, and a write is few operations.
 //!
 //! Tasks get their first R2T in the order of their arrival, and then all further ones. A task waits only for earlier ones, so the data
-//! that waits can never keep out the data that it waits for.
+//! that waits can never keep out the data that it waits for. [`super::backlog`] says when R2Ts are held back.
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockOp;
 
 use super::{Session, TaskId, WRITES};
-use crate::limits::{SEGMENT_BYTES_MAX, SOLICITED_BYTES_MAX};
-use crate::scsi::{Outcome, Sense, Step, Then};
+use crate::limits::{EXPECTED_BYTES_MAX, SEGMENT_BYTES_MAX, SOLICITED_BYTES_MAX};
+use crate::scsi::{Sense, Step, Then};
 use crate::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
 
 const SECTOR: usize = 512;
@@ -88,6 +88,12 @@ impl DataOut {
         self.sequence.is_some()
     }
 
+    /// What its last R2T has asked for, and has not arrived.
+    fn expected_bytes(&self) -> u32 {
+        let solicited = self.sequence.as_ref().filter(|own| own.transfer_tag != NO_TAG);
+        solicited.map_or(0, |sequence| sequence.end - self.received)
+    }
+
     pub(super) fn missing(&self) -> u32 {
         self.needed.min(self.offered).saturating_sub(self.received)
     }
@@ -154,6 +160,9 @@ impl Session {
         }
         sequence.data_sn = sequence.data_sn.wrapping_add(1);
         self.lease.renew(sequence.asked_at);
+        if sequence.transfer_tag != NO_TAG {
+            self.backlog.heard_solicited_data(self.ticks);
+        }
         let serial: u64 = task.serial;
         self.absorb(TaskId { tag, serial }, header.flags(), data)
     }
@@ -169,18 +178,18 @@ impl Session {
             && let Some(step) = task.data.absorb(flags, data)?
         {
             task.steps += 1;
-            self.queue.push_back((id, step));
+            self.enqueue(id, step);
         }
         self.advance(id.tag);
         Ok(())
     }
 
-    /// Gives waiting tasks their turn.
+    /// Gives waiting tasks their turn, and sends the R2Ts that are due.
     pub(super) fn solicit(&mut self) {
         while let Some(id) = self.unsolicited.front().copied() {
             let bytes: usize = self.task(id).map_or(0, |task| task.data.missing() as usize);
             if self.solicited_bytes + bytes > SOLICITED_BYTES_MAX {
-                return;
+                break;
             }
             self.unsolicited.pop_front();
             if let Some(task) = self.task(id) {
@@ -189,35 +198,59 @@ impl Session {
                 self.advance(id.tag);
             }
         }
+        if self.due.is_empty() {
+            return;
+        }
+        let (burst_bytes, expected_max): (u32, u32) = match self.backlog.goes_first(self.ticks) {
+            true => (self.login.burst_bytes.min(SEGMENT_BYTES_MAX), 1),
+            false => (self.login.burst_bytes, EXPECTED_BYTES_MAX),
+        };
+        let mut expected: u32 = self.tasks.values().map(|task| task.data.expected_bytes()).sum();
+        while expected < expected_max
+            && let Some((_, tag)) = self.due.pop_first()
+        {
+            let asked: u32 = self.ask(tag, burst_bytes);
+            self.backlog.asked(expected == 0 && asked > 0);
+            expected += asked;
+        }
     }
 
-    /// Asks for more data, or answers a task that has nothing left to do. No status is sent while a sequence of data is open.
-    pub(super) fn advance(&mut self, tag: u32) {
-        let Some(task) = self.tasks.get_mut(&tag).filter(|task| task.data.sequence.is_none()) else {
-            return;
+    /// Sends an R2T, unless the task has been aborted meanwhile. Returns its length.
+    fn ask(&mut self, tag: u32, burst_bytes: u32) -> u32 {
+        let Some(task) = self.tasks.get_mut(&tag).filter(|task| task.wants_data()) else {
+            self.advance(tag);
+            return 0;
         };
         let data: &mut DataOut = &mut task.data;
-        let length: u32 = data.missing().min(self.login.burst_bytes);
-        if length > 0 && matches!(task.outcome, Outcome::Good(_)) {
-            if data.solicited_bytes == 0 {
-                return;
+        let length: u32 = data.missing().min(burst_bytes);
+        self.serial_last += 1;
+        let transfer_tag: u32 = u32::try_from(self.serial_last % u64::from(NO_TAG)).unwrap_or(0);
+        let r2t: Header = Header::new(opcode::R2T, FINAL, tag)
+            .with_bytes(8, &task.command.bytes::<8>(8))
+            .with(at::TRANSFER_TAG, transfer_tag)
+            .with(at::DATA_SN, data.r2t_sn)
+            .with(at::BUFFER_OFFSET, data.received)
+            .with(at::DESIRED_LENGTH, length);
+        data.r2t_sn = data.r2t_sn.wrapping_add(1);
+        data.sequence = Some(Sequence {
+            transfer_tag,
+            end: data.received + length,
+            data_sn: 0,
+            asked_at: self.ticks,
+        });
+        self.writer.send(r2t, [], false);
+        length
+    }
+
+    /// Makes a task due for more data, or answers one that has nothing left to do. No status is sent while a sequence of data is open.
+    pub(super) fn advance(&mut self, tag: u32) {
+        let Some(task) = self.tasks.get(&tag).filter(|task| task.data.sequence.is_none()) else {
+            return;
+        };
+        if task.wants_data() {
+            if task.data.solicited_bytes > 0 {
+                self.due.insert(task.serial, tag);
             }
-            self.serial_last += 1;
-            let transfer_tag: u32 = u32::try_from(self.serial_last % u64::from(NO_TAG)).unwrap_or(0);
-            let r2t: Header = Header::new(opcode::R2T, FINAL, tag)
-                .with_bytes(8, &task.command.bytes::<8>(8))
-                .with(at::TRANSFER_TAG, transfer_tag)
-                .with(at::DATA_SN, data.r2t_sn)
-                .with(at::BUFFER_OFFSET, data.received)
-                .with(at::DESIRED_LENGTH, length);
-            data.r2t_sn = data.r2t_sn.wrapping_add(1);
-            data.sequence = Some(Sequence {
-                transfer_tag,
-                end: data.received + length,
-                data_sn: 0,
-                asked_at: self.ticks,
-            });
-            self.writer.send(r2t, [], false);
         } else if task.steps == 0
             && let Some(task) = self.remove(tag)
         {

@@ -99,8 +99,10 @@ impl Session {
         };
         let waits: bool = self.is_dormant(task)
             || self.pending_bytes >= PENDING_BYTES_MAX
-            || self.writer.unsent_bytes() >= UNSENT_BYTES_MAX
-            || (is_change(task, &step) && !self.lease.is_held(state.ticks));
+            || match is_change(task, &step) {
+                true => !self.lease.is_held(state.ticks),
+                false => self.writer.unsent_bytes() >= UNSENT_BYTES_MAX,
+            };
         let Some(is_admitted) = state.admits(self.nexus, task.class).filter(|_| !waits) else {
             return self.queue.push_back((id, step));
         };
@@ -151,7 +153,7 @@ impl Session {
             }
             (Pending::Step(id, then), Ok(reply)) => match then(reply) {
                 Ok(Step::Done(outcome)) => self.end_step(id, outcome),
-                Ok(step) => self.queue.push_back((id, step)),
+                Ok(step) => self.enqueue(id, step),
                 Err(sense) => self.end_step(id, sense.into()),
             },
             (Pending::Step(id, _), Err(error)) => {

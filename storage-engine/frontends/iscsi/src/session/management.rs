@@ -73,6 +73,7 @@ impl Session {
 
     fn forget_tasks(&mut self) {
         self.tasks.clear();
+        self.due.clear();
         (self.solicited_bytes, self.ordered_tasks) = (0, 0);
     }
 

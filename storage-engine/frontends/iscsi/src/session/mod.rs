@@ -8,6 +8,7 @@
 //!
 //! A lost attachment is never an I/O error: the session closes, and the initiator repeats its commands after the next login.
 
+mod backlog;
 mod data_out;
 mod execute;
 mod lease;
@@ -21,12 +22,13 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, FrontendSession, Tag, Want};
 use cairn_api::iscsi::Export;
 
-use crate::limits::{COMMANDS_MAX, SEGMENT_BYTES_MAX};
+use crate::limits::{COMMANDS_MAX, SEGMENT_BYTES_MAX, UNSENT_BYTES_MAX};
 use crate::login::Housekeeping;
 use crate::scsi::reservations::Nexus;
 use crate::scsi::{self, Class, Outcome, Request, Sense, Step};
 use crate::wire::{Header, Pdu, Reader, Writer, opcode};
 use crate::{Established, ListedTarget, Unit};
+use backlog::Backlog;
 use data_out::DataOut;
 use execute::InFlight;
 use lease::Lease;
@@ -57,6 +59,10 @@ struct Task {
 }
 
 impl Task {
+    fn wants_data(&self) -> bool {
+        self.data.missing() > 0 && matches!(self.outcome, Outcome::Good(_))
+    }
+
     const fn is_ordered(&self) -> bool {
         self.command.flags() & 7 == ORDERED
     }
@@ -80,9 +86,13 @@ pub struct Session {
     unsolicited: VecDeque<TaskId>,
     /// What the others count against [`crate::limits::SOLICITED_BYTES_MAX`].
     solicited_bytes: usize,
+    /// Those that have their turn, and wait for their next R2T: the tag, by the serial number.
+    due: BTreeMap<u64, u32>,
+    backlog: Backlog,
     ordered_tasks: usize,
     /// Numbers tasks and operations.
     serial_last: u64,
+    /// Those of the oldest task first, so that tasks end one after the other under a QoS limit.
     queue: VecDeque<(TaskId, Step)>,
     requests: Vec<(Tag, BlockOp)>,
     pending: BTreeMap<Tag, InFlight>,
@@ -129,6 +139,8 @@ impl Session {
             tasks: BTreeMap::new(),
             unsolicited: VecDeque::new(),
             solicited_bytes: 0,
+            due: BTreeMap::new(),
+            backlog: Backlog::new(ticks),
             ordered_tasks: 0,
             serial_last: 0,
             queue: VecDeque::new(),
@@ -154,6 +166,7 @@ impl Session {
             );
             let was_writing: bool = self.pending.values().any(|own| own.may_write);
             self.tasks.clear();
+            self.due.clear();
             self.queue.clear();
             self.requests.clear();
             self.pending.clear();
@@ -173,6 +186,9 @@ impl Session {
 
     fn dispatch(&mut self, pdu: Pdu) -> Result<(), &'static str> {
         self.lease.heard(&pdu.header, &self.writer);
+        if pdu.header.opcode() != opcode::DATA_OUT && !pdu.header.is_immediate() {
+            self.backlog.heard_request(self.ticks);
+        }
         match pdu.header.opcode() {
             opcode::DATA_OUT => self.data_out(pdu),
             ..=opcode::LOGOUT_REQUEST if !self.writer.admit(&pdu.header) => Ok(()),
@@ -233,7 +249,7 @@ impl Session {
                 task.class = class;
                 if let Some(step) = task.data.begin(first) {
                     task.steps += 1;
-                    self.queue.push_back((id, step));
+                    self.enqueue(id, step);
                 }
             }
             Err(sense) => task.outcome = sense.into(),
@@ -256,12 +272,18 @@ impl Session {
         state.members.get_mut(&self.number)?.attentions.pop_front()
     }
 
+    fn enqueue(&mut self, id: TaskId, step: Step) {
+        let place: usize = self.queue.partition_point(|(other, _)| other.serial <= id.serial);
+        self.queue.insert(place, (id, step));
+    }
+
     fn task(&mut self, id: TaskId) -> Option<&mut Task> {
         self.tasks.get_mut(&id.tag).filter(|task| task.serial == id.serial)
     }
 
     fn remove(&mut self, tag: u32) -> Option<Task> {
         let task: Task = self.tasks.remove(&tag)?;
+        self.due.remove(&task.serial);
         self.solicited_bytes -= task.data.solicited_bytes;
         self.ordered_tasks -= usize::from(task.is_ordered());
         Some(task)
@@ -333,6 +355,10 @@ impl FrontendSession for Session {
             self.silent_ticks = 0;
         }
         self.writer.take(output);
+    }
+
+    fn output_bytes_max(&self) -> Option<usize> {
+        Some(UNSENT_BYTES_MAX)
     }
 
     fn is_finished(&self) -> bool {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, FrontendSession as _, ReadPiece, Tag};
 use cairn_iscsi::Unit;
-use cairn_iscsi::limits::{COMMANDS_MAX, LEASE_TICKS, SOLICITED_BYTES_MAX, UNSENT_BYTES_MAX};
+use cairn_iscsi::limits::{
+    COMMANDS_MAX, EXPECTED_BYTES_MAX, LEASE_TICKS, OVERTAKING_TICKS, SEGMENT_BYTES_MAX, UNSENT_BYTES_MAX,
+};
 use cairn_iscsi::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
 
 use crate::initiator::{DISK_BYTES, Disk, Initiator, READS, WRITES, unit};
@@ -122,10 +124,8 @@ fn a_full_window_of_large_writes_is_solicited_in_turn_and_none_is_refused() {
             initiator.command(tag, WRITES | attribute, &WRITE_ALL, DISK_BYTES as u32, &[]);
         }
         let (mut sent, mut statuses): (VecDeque<Pdu>, Vec<u8>) = (initiator.output().into(), Vec::new());
-        assert_eq!(
-            opcodes(sent.make_contiguous()),
-            vec![opcode::R2T; SOLICITED_BYTES_MAX / DISK_BYTES]
-        );
+        let asked = sent.iter().map(|pdu| pdu.header.get(at::DESIRED_LENGTH));
+        assert_eq!(asked.sum::<u32>(), EXPECTED_BYTES_MAX);
         // The newest first, so that ordered tasks hold their data for as long as they can.
         while let Some(Pdu { header, .. }) = sent.pop_back() {
             match header.opcode() {
@@ -136,6 +136,52 @@ fn a_full_window_of_large_writes_is_solicited_in_turn_and_none_is_refused() {
         }
         assert_eq!(statuses, [0; COMMANDS_MAX as usize]);
     }
+}
+
+#[test]
+fn under_a_limit_the_oldest_write_ends_before_the_others_have_begun() {
+    let mut disk: Disk = Disk::new();
+    let mut initiator: Initiator = ready(&unit(), "a", &mut disk);
+    let first_burst: Vec<u8> = vec![1; 64 << 10];
+    for tag in 0..COMMANDS_MAX {
+        initiator.command(tag, WRITES, &WRITE_ALL, DISK_BYTES as u32, &first_burst);
+    }
+    let (mut written, mut statuses): (u64, Vec<u32>) = (0, Vec::new());
+    while statuses.len() < 8 {
+        for Pdu { header, .. } in initiator.output() {
+            match header.opcode() {
+                opcode::R2T => answer(&mut initiator, &header),
+                _ => statuses.push(header.tag()),
+            }
+        }
+        let (tag, op): (Tag, BlockOp) = initiator.requests.remove(0);
+        written += op.payload_bytes();
+        initiator.session.complete(tag, Ok(disk.apply(&op)));
+    }
+    // Those eight, and what was at the volume already.
+    assert!(written <= 16 << 20, "{written}");
+    assert_eq!(statuses, Vec::from_iter(0..8));
+}
+
+#[test]
+fn data_gives_way_to_a_backlog_of_requests_until_a_round_trip_brings_none() {
+    let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
+    let mut initiator: Initiator = ready(&unit, "a", &mut disk);
+    pass(&unit, &mut initiator, OVERTAKING_TICKS);
+    let mut r2ts = |initiator: &mut Initiator| -> Vec<Header> {
+        let sent = initiator.settle(&mut disk).into_iter().map(|pdu| pdu.header);
+        sent.filter(|header| header.opcode() == opcode::R2T).collect()
+    };
+    initiator.command(0, WRITES, &WRITE_ALL, DISK_BYTES as u32, &[]);
+    for tag in 1..=20 {
+        let asked: Vec<Header> = r2ts(&mut initiator);
+        assert!(asked.len() == 1 && asked[0].get(at::DESIRED_LENGTH) <= SEGMENT_BYTES_MAX);
+        if tag < 20 {
+            initiator.command(tag, WRITES, &WRITE_ALL, DISK_BYTES as u32, &[]);
+        }
+        answer(&mut initiator, &asked[0]);
+    }
+    assert!(r2ts(&mut initiator).len() >= 8);
 }
 
 #[test]
@@ -153,7 +199,7 @@ fn reads_wait_while_their_data_is_not_sent() {
             initiator.session.take_requests(&mut initiator.requests);
             completed += 1;
         }
-        assert!((1..=2 * UNSENT_BYTES_MAX / DISK_BYTES).contains(&(completed - before)));
+        assert!((1..=UNSENT_BYTES_MAX / DISK_BYTES + 7).contains(&(completed - before)));
         initiator.session.take_output(&mut Vec::<Bytes>::new());
         initiator.session.take_requests(&mut initiator.requests);
     }
