@@ -103,6 +103,7 @@ mod tests {
                 volumes: Vec::new(),
                 shares: vec!["files".to_owned()],
                 written_shares: Vec::new(),
+                keeps_a_share: false,
             };
             let volume: Volume = Volume {
                 name: "files".to_owned(),

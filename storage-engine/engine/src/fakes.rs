@@ -190,12 +190,10 @@ impl State {
             }
             Command::ChangeMembers { group, change } => self.change_members(id, group, change),
             Command::SwapMember { group, promote, remove } => self.swap_member(id, group, promote, remove),
-            Command::AvoidLeading(_) | Command::LimitRebuilds(_) => Ok(CommandReply::Done),
-            Command::SetZone(_) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
+            Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
-            Command::Repair(..) | Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => {
-                Ok(CommandReply::Done)
-            }
+            Command::Repair(..) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
+            Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);
                 if leader.is_none_or(|leader| leader.disk != id) {
