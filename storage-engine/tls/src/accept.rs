@@ -177,9 +177,8 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     Ok(first == [HANDSHAKE])
 }
 
-/// Finds out who he has proved to be.
-fn prove(stream: TlsStream<TcpStream>, current: &Current, address: SocketAddr) -> io::Result<Accepted> {
-    let (_, session) = stream.get_ref();
+/// Who the client of a session has proved to be.
+pub(crate) fn identify(session: &ServerConnection, current: &Current) -> io::Result<Identity> {
     let certificate = session.peer_certificates().and_then(|chain| chain.first());
     let certificate = certificate.ok_or_else(|| io::Error::other("it shows no certificate"))?;
     let identity = Identity::of(certificate).map_err(io::Error::other)?;
@@ -187,6 +186,11 @@ fn prove(stream: TlsStream<TcpStream>, current: &Current, address: SocketAddr) -
         let own = &current.identity.cluster;
         return Err(io::Error::other(format!("{identity} is not of cluster {own}")));
     }
+    Ok(identity)
+}
+
+fn prove(stream: TlsStream<TcpStream>, current: &Current, address: SocketAddr) -> io::Result<Accepted> {
+    let identity: Identity = identify(stream.get_ref().1, current)?;
     Ok(Accepted {
         stream: Either::Right(Box::new(stream)),
         peer: Peer {

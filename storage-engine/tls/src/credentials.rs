@@ -272,7 +272,7 @@ impl Current {
         ClientConnection::new(self.link_config(node), any_engine())
     }
 
-    fn link_config(&self, node: &str) -> Arc<ClientConfig> {
+    pub(crate) fn link_config(&self, node: &str) -> Arc<ClientConfig> {
         let engine = Engines {
             node: Some(node.to_owned()),
             ..self.engines.clone()

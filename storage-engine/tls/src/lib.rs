@@ -6,6 +6,8 @@ mod accept;
 #[cfg(feature = "connections")]
 mod authority;
 #[cfg(feature = "connections")]
+mod bulk;
+#[cfg(feature = "connections")]
 mod credentials;
 #[cfg(feature = "connections")]
 mod dates;
@@ -27,6 +29,8 @@ mod watched;
 pub use accept::{Accepted, Peer, PlainFrom, accept, accept_link};
 #[cfg(feature = "connections")]
 pub use authority::{Authority, AuthorityError, Issued, Standing};
+#[cfg(feature = "connections")]
+pub use bulk::BulkLink;
 #[cfg(feature = "connections")]
 pub use credentials::{Credentials, CredentialsError, Current, Paths};
 #[cfg(feature = "connections")]

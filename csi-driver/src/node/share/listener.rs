@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::AdmitMountRequest;
-use cairn_tls::Accepted;
+use cairn_tls::BulkLink;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -36,7 +36,7 @@ pub(super) async fn listen(shares: Arc<Shares>, listener: TcpListener) {
 }
 
 async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit) -> io::Result<()> {
-    let (node, request, mut stream): (String, Request, Accepted) = shares.peers.admit(socket).await?;
+    let (node, request, mut stream): (String, Request, BulkLink) = shares.peers.admit(socket).await?;
     drop(permit);
     let answer: Answer = match request {
         Request::IsMounted { volume } => {
@@ -106,7 +106,7 @@ async fn admitted(
     }
 }
 
-async fn serve(mut client: Accepted, service: &Service, mut state: watch::Receiver<State>) -> io::Result<()> {
+async fn serve(mut client: BulkLink, service: &Service, mut state: watch::Receiver<State>) -> io::Result<()> {
     let ganesha: TcpStream = ganesha::connect(&service.network).await?;
     send(&mut client, &Answer::Serving).await?;
     tokio::select! {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_api::control::{ClusterStatus, GetClusterRequest};
-use cairn_tls::{Accepted, Credentials, Identity, Paths, PlainFrom, Role};
+use cairn_tls::{BulkLink, Credentials, Identity, Paths, Role};
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -153,7 +153,7 @@ impl Peers {
         let socket: TcpStream = tuned(self.dial(peer).await?)?;
         let linked = timeout(
             HANDSHAKE_TIME_MAX,
-            self.credentials()?.current().link(&peer.name, socket),
+            self.credentials()?.current().bulk_link(&peer.name, socket),
         )
         .await;
         let mut stream: Box<dyn Stream> =
@@ -166,14 +166,13 @@ impl Peers {
     }
 
     /// Admits only who has an engine's certificate, and could therefore use every volume anyway. Also returns the node that it names.
-    pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(String, Request, Accepted)> {
+    pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(String, Request, BulkLink)> {
         let admit = async {
-            let mut stream: Accepted =
-                cairn_tls::accept_link(tuned(socket)?, Some(self.credentials()?), PlainFrom::Nobody).await?;
-            let identity: Option<Identity> = stream.peer().identity.clone();
-            let engine: Identity = identity
-                .filter(|identity| identity.role == Role::Engine)
-                .ok_or_else(|| io::Error::other("its certificate is not an engine's"))?;
+            let (engine, mut stream): (Identity, BulkLink) =
+                self.credentials()?.current().accept_bulk_link(tuned(socket)?).await?;
+            if engine.role != Role::Engine {
+                return Err(io::Error::other("its certificate is not an engine's"));
+            }
             Ok((engine.name, receive(&mut stream).await?, stream))
         };
         timeout(HANDSHAKE_TIME_MAX, admit).await?

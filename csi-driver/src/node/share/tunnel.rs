@@ -6,12 +6,14 @@
 //! Between replies the server sends heartbeats. TCP's own would be answered for a frozen process, or by a proxy.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter, split};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -22,6 +24,9 @@ use super::rpc::{EMPTY, Record};
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Ganesha hangs if it answers nothing on a connection for so long. Beside a long flush it answers the forwarder's renewals.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Small messages that have arrived together are passed on together, up to this size.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// What Ganesha owes a connection.
 #[derive(Default)]
@@ -34,25 +39,25 @@ struct Pending {
 
 /// Returns when either connection ends, or the server is silent.
 pub(super) async fn client(kernel: &mut TcpStream, server: impl Stream) -> io::Result<()> {
-    let ((from_kernel, mut to_kernel), (mut from_server, mut to_server)) = (kernel.split(), split(server));
+    let ((from_kernel, to_kernel), (mut from_server, to_server)) = (kernel.split(), split(server));
     let replies = async {
-        let mut reply: Record = Record::default();
+        let (mut to_kernel, mut reply) = (BufWriter::with_capacity(BATCH_BYTES, to_kernel), Record::default());
         loop {
-            reply.read_within(&mut from_server, SILENCE_MAX).await?;
+            flushing(&mut to_kernel, reply.read_within(&mut from_server, SILENCE_MAX)).await??;
             if reply.bytes() != EMPTY {
                 to_kernel.write_all(reply.bytes()).await?;
             }
         }
     };
     tokio::select! {
-        ended = calls(from_kernel, &mut to_server, |_| {}) => ended,
+        ended = calls(from_kernel, to_server, |_| {}) => ended,
         ended = replies => ended,
     }
 }
 
 /// Returns when either connection ends.
 pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &Lease) -> io::Result<()> {
-    let ((from_client, mut to_client), (from_ganesha, mut to_ganesha)) = (split(client), ganesha.split());
+    let ((from_client, to_client), (from_ganesha, to_ganesha)) = (split(client), ganesha.split());
     let pending: Mutex<Pending> = Mutex::default();
     let pending = || -> MutexGuard<'_, Pending> { pending.lock().unwrap_or_else(PoisonError::into_inner) };
     let prepare = |call: &mut Record| {
@@ -61,7 +66,8 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
         pending().calls.insert(call.xid(), call.is_stable_write());
     };
     let replies = async {
-        let (mut from_ganesha, mut reply) = (BufReader::new(from_ganesha), Record::default());
+        let mut from_ganesha = BufReader::with_capacity(BATCH_BYTES, from_ganesha);
+        let (mut to_client, mut reply) = (BufWriter::with_capacity(BATCH_BYTES, to_client), Record::default());
         loop {
             let mut next = pin!(async {
                 reply.read(&mut from_ganesha).await?;
@@ -75,10 +81,10 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
                 io::Result::Ok(reply.bytes())
             });
             loop {
-                if let Ok(bytes) = timeout(HEARTBEAT, &mut next).await {
-                    break send(&mut to_client, bytes?).await?;
+                if let Ok(bytes) = flushing(&mut to_client, timeout(HEARTBEAT, &mut next)).await? {
+                    break to_client.write_all(bytes?).await?;
                 }
-                send(&mut to_client, &EMPTY).await?;
+                to_client.write_all(&EMPTY).await?;
                 if pending().since.is_some_and(|since| since.elapsed() > ANSWER_TIME_MAX) {
                     lease.surrender();
                 } else if !pending().calls.is_empty() {
@@ -88,7 +94,7 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
         }
     };
     tokio::select! {
-        ended = calls(from_client, &mut to_ganesha, prepare) => ended,
+        ended = calls(from_client, to_ganesha, prepare) => ended,
         ended = replies => ended,
     }
 }
@@ -105,22 +111,34 @@ async fn hold(reply: &Record, lease: &Lease) {
 
 async fn calls(
     from: impl AsyncRead + Unpin,
-    to: &mut (impl AsyncWrite + Unpin),
+    to: impl AsyncWrite + Unpin,
     prepare: impl Fn(&mut Record),
 ) -> io::Result<()> {
-    let (mut from, mut call) = (BufReader::new(from), Record::default());
+    let mut from = BufReader::with_capacity(BATCH_BYTES, from);
+    let (mut to, mut call) = (BufWriter::with_capacity(BATCH_BYTES, to), Record::default());
     loop {
-        call.read(&mut from).await?;
+        flushing(&mut to, call.read(&mut from)).await??;
         if !call.is_reply() {
             prepare(&mut call);
         }
-        send(to, call.bytes()).await?;
+        to.write_all(call.bytes()).await?;
     }
 }
 
-async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    to.write_all(bytes).await?;
-    to.flush().await
+/// Awaits `next`, and flushes `to` first unless that succeeds at once. So no message waits in a buffer for a later one.
+async fn flushing<T, E>(
+    to: &mut (impl AsyncWrite + Unpin),
+    next: impl Future<Output = Result<T, E>>,
+) -> io::Result<Result<T, E>> {
+    let mut next = pin!(next);
+    match poll_fn(|context| Poll::Ready(next.as_mut().poll(context))).await {
+        Poll::Ready(Ok(value)) => Ok(Ok(value)),
+        Poll::Ready(failure) => to.flush().await.map(|()| failure),
+        Poll::Pending => {
+            to.flush().await?;
+            Ok(next.await)
+        }
+    }
 }
 
 #[cfg(test)]
