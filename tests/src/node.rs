@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::binaries::Binaries;
+use crate::cluster::Cluster;
 use crate::command::Tool;
 use crate::engine::Engine;
 use crate::{ports, wait};
@@ -29,6 +30,25 @@ pub struct Node {
     /// Holds the mounts.
     holder: Child,
     driver: Option<Child>,
+}
+
+/// Writes certificates for the shared filesystems of these nodes into `dir`, and names the files as the operator does.
+pub fn certify(cluster: &Cluster, nodes: &[&str], dir: &Path) -> Result<()> {
+    let authority: PathBuf = cluster.dir().join("authority");
+    cluster.make_authority(&authority, "test")?;
+    for node in nodes {
+        cluster.issue(&format!("engine/{node}"), &authority, dir)?;
+        for file in ["certificate.pem", "key.pem"] {
+            fs::rename(dir.join(file), dir.join(format!("{node}.{file}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// The process ids that a driver has logged with this message.
+pub fn logged_ids(log: &str, message: &str) -> Vec<u32> {
+    let id = |line: &str| line.split_once(message)?.1.rsplit_once("pid=")?.1.parse().ok();
+    log.lines().filter_map(id).collect()
 }
 
 impl Node {
@@ -198,6 +218,11 @@ impl Node {
     fn volumes(&self) -> impl Iterator<Item = fs::DirEntry> {
         let lists = ["volumes", "shares/volumes"].map(|dir| fs::read_dir(self.socket().with_file_name(dir)));
         lists.into_iter().flatten().flatten().flatten()
+    }
+
+    /// The process ids of all the file servers that it has started.
+    pub fn file_servers(&self) -> Vec<u32> {
+        logged_ids(&self.log(), "the file server runs")
     }
 
     /// The process that keeps the volume.

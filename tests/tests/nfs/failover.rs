@@ -42,7 +42,7 @@ const FAULTS: [Fault; 7] = [
 ];
 
 fn signal_ganesha(site: &Site<'_>, node: usize, signal: Signal) -> Result<()> {
-    let pid: u32 = site.servers(node).pop().context("no file server")?;
+    let pid: u32 = site.nodes[node].file_servers().pop().context("no file server")?;
     Ok(kill(Pid::from_raw(pid.try_into()?), signal)?)
 }
 

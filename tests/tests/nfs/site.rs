@@ -1,6 +1,5 @@
 //! Three nodes that can serve the volume, and a guest with the node plugins of two clients.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use anyhow::{Context as _, Result};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::system;
 use cairn_tests::net::{Fabric, Relay};
-use cairn_tests::node::Node;
+use cairn_tests::node::{Node, certify, logged_ids};
 use cairn_tests::vm::{Extras, Kernel, Machine};
 use cairn_tests::{Cluster, ClusterOptions, Tool, debian, wait};
 
@@ -48,7 +47,11 @@ pub(crate) fn with_site(
         },
         |cluster| {
             let files: PathBuf = cluster.dir().join("files");
-            certify(cluster, &files.join("certificates"))?;
+            certify(
+                cluster,
+                &["a", "b", "c", "client0", "client1"],
+                &files.join("certificates"),
+            )?;
             let extras: Extras<'_> = Extras {
                 modules: &["nfsv4"],
                 files: Some(&files),
@@ -76,30 +79,12 @@ pub(crate) fn with_site(
     )
 }
 
-/// Names the files as the operator does.
-fn certify(cluster: &Cluster, dir: &Path) -> Result<()> {
-    let authority: PathBuf = cluster.dir().join("authority");
-    cluster.make_authority(&authority, "test")?;
-    for node in ["a", "b", "c", "client0", "client1"] {
-        cluster.issue(&format!("engine/{node}"), &authority, dir)?;
-        for file in ["certificate.pem", "key.pem"] {
-            fs::rename(dir.join(file), dir.join(format!("{node}.{file}")))?;
-        }
-    }
-    Ok(())
-}
-
 /// Adds or deletes the address at which servers reach a client.
 pub(crate) fn change_address(verb: &str, client: usize) -> Result<()> {
     Tool::new(system("ip"))
         .args(["address", verb, &format!("{}/32", ADDRESSES[client]), "dev", "bridge"])
         .ok()
         .map(drop)
-}
-
-fn logged_ids(log: &str, message: &str) -> Vec<u32> {
-    let id = |line: &str| line.split_once(message)?.1.rsplit_once("pid=")?.1.parse().ok();
-    log.lines().filter_map(id).collect()
 }
 
 fn socket(client: usize) -> String {
@@ -198,14 +183,9 @@ impl Site<'_> {
         self.guest.run(&script).map(drop)
     }
 
-    /// The process ids of all the file servers that a node has started.
-    pub(crate) fn servers(&self, node: usize) -> Vec<u32> {
-        logged_ids(&self.nodes[node].log(), "the file server runs")
-    }
-
     /// How many file servers have been started.
     pub(crate) fn starts(&self) -> usize {
-        (0..self.nodes.len()).map(|node| self.servers(node).len()).sum()
+        self.nodes.iter().map(|node| node.file_servers().len()).sum()
     }
 
     /// For a pod with a ReadWriteMany PVC.

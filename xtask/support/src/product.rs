@@ -31,6 +31,15 @@ fn unless_named(build: impl FnOnce() -> Result<PathBuf>) -> Result<Binaries> {
     Binaries::in_dir(Path::new(&dir))
 }
 
+/// These programs with a CSI driver that is built for release, unless their directory was named.
+pub fn build_driver(binaries: &Binaries) -> Result<Binaries> {
+    let mut all: Binaries = binaries.clone();
+    if std::env::var_os(DIR_VARIABLE).is_none() {
+        all.csi = build_csi()?.0;
+    }
+    Ok(all)
+}
+
 /// Builds the CSI driver and what measures it for release, and says where both are.
 pub fn build_csi() -> Result<(PathBuf, PathBuf)> {
     let dir: PathBuf = cargo::build_release("the CSI driver", &["-p", "cairn-csi", "--bins", "--examples"])?;

@@ -22,6 +22,7 @@ mod pressure;
 mod processor;
 mod revert;
 mod scrub;
+mod shares;
 mod snapshots;
 mod space;
 
@@ -50,7 +51,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 20] = [
+const SECTIONS: [Section; 21] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -120,6 +121,11 @@ const SECTIONS: [Section; 20] = [
         name: "iscsi",
         about: "durable 4 KiB writes over iSCSI, beside NBD and beside tgt on a file",
         run: iscsi::run,
+    },
+    Section {
+        name: "shares",
+        about: "a shared filesystem through its forwarder and tunnel, beside plain NFS-Ganesha on the same volume",
+        run: shares::run,
     },
     Section {
         name: "revert",
