@@ -18,15 +18,22 @@ use crate::writer::{self, longest_ms};
 const ABSENCE_S: &str = "CAIRN_ABSENCE_S";
 const PREVIOUS: &str = "previous-csi";
 
-/// The plugins of the file server and of a client stop together, as on a node that is both. Returns the longest waits of open files and of
-/// new opens, in seconds.
-fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) -> Result<[f64; 2]> {
+/// The plugins of the file server and of a client stop together, as on a node that is both. Returns the longest waits in seconds: of
+/// open files, of new opens, and of new opens on the other client alone.
+fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) -> Result<[f64; 3]> {
     writer::start(site, pods)?;
     let node: usize = site.server()?;
+    let opener: &str = "while : >probe; do read now rest </proc/uptime; echo $now; sleep 0.1; done";
+    site.background(
+        "opener",
+        &format!("dash -c 'cd {}; {opener}'", pods[1].target().display()),
+    )?;
+    site.guest.run("until [ -s /tmp/opener.log ]; do sleep 0.1; done")?;
     site.signal_client(0, "TERM")?;
     site.nodes[node].stop_driver()?;
     sleep(absence);
     let waits: [u32; 2] = [longest_ms(site, "write")?, longest_ms(site, "open")?];
+    let other: f64 = longest_gap(site)?;
     ensure!(site.server()? != node, "the file server has not moved");
     site.start_plugin(node)?;
     // A rollback, and the upgrade.
@@ -38,7 +45,18 @@ fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) 
     site.start_client(0, "cairn-csi")?;
     lose_engines(site)?;
     site.end("$(cat /tmp/writer.pid)", "KILL")?;
-    Ok(waits.map(|wait| f64::from(wait) / 1e3))
+    Ok([f64::from(waits[0]) / 1e3, f64::from(waits[1]) / 1e3, other])
+}
+
+/// Ends the opener after one more open, and returns the longest time between two.
+fn longest_gap(site: &Site<'_>) -> Result<f64> {
+    let script: &str = "n=$(wc -l </tmp/opener.log); while [ $(wc -l </tmp/opener.log) = $n ] && \
+        [ -e /proc/$(cat /tmp/opener.pid)/root ]; do sleep 0.1; done; cat /tmp/opener.log";
+    let log: String = site.guest.run(script)?;
+    site.end("$(cat /tmp/opener.pid)", "KILL")?;
+    let times: Result<Vec<f64>, _> = log.lines().map(str::parse).collect();
+    let times: Vec<f64> = times.context(log)?;
+    Ok(times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max))
 }
 
 /// The plugins of the file server and of a client are killed while their engines are down.
@@ -94,7 +112,11 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     site.guest.run("kill -KILL $(cat /tmp/holder.pid)")?;
 
     fence(site)?;
-    site.run(successor, "flock -n written true; echo new >written; echo new >renamed")?;
+    // The former server may answer once more, and then still knows the lock.
+    site.run(
+        successor,
+        "flock -w 120 written true; echo new >written; echo new >renamed",
+    )?;
     let before: u64 = epoch(site)?;
     fence(site)?;
     ensure!(epoch(site)? == before, "a repeated fence has caused a failover");
@@ -150,8 +172,10 @@ fn a_mount_outlives_its_plugin_and_changes_nothing_after_its_fence() -> Result<(
         let mut pods: [Kubelet; 2] = [site.kubelet(0, VOLUME, "ext4")?, site.kubelet(1, VOLUME, "ext4")?];
         pods[0].flags = vec!["nconnect=2".to_owned()];
         pods.iter().try_for_each(start_pod)?;
-        let [files, opens]: [f64; 2] = replace_plugins(site, &pods, absence)?;
-        println!("a plugin away for {absence:?}: open files waited {files:.1} s, new opens {opens:.1} s");
+        let [files, opens, other]: [f64; 3] = replace_plugins(site, &pods, absence)?;
+        println!(
+            "a plugin away for {absence:?}: open files waited {files:.1} s, new opens {opens:.1} s; on the other node {other:.1} s"
+        );
         fence_client(site, &pods, absence)
     })
 }
