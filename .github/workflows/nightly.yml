@@ -21,6 +21,7 @@ jobs:
           - --strict --long kube-real-node kube-real-disks kube-outage
           - --strict --long kube-full
           - --strict --long kube-e2e
+          - --strict --long kube-e2e-real-node
           - --strict --long kube-year
           - --strict --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
           - --strict --long memory-pressure migrations nfs-failovers nfs-absence

@@ -45,3 +45,11 @@ kind: StorageClass
 metadata: {name: cairn-suite-shared}
 provisioner: csi.cairn.storage
 volumeBindingMode: Immediate
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: cairn-suite-growing-shared}
+provisioner: csi.cairn.storage
+allowVolumeExpansion: true
+volumeBindingMode: Immediate
+parameters: {csi.storage.k8s.io/fstype: FILESYSTEM}

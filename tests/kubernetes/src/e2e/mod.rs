@@ -2,6 +2,7 @@
 //!
 //! Each spec is a run of the suite's program: several at once, since specs mostly wait, and each is remembered when it has ended.
 
+mod real_node;
 mod results;
 mod specs;
 
@@ -12,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Result, ensure};
-use cairn_release::image::{self, Profile};
+use cairn_release::image::Profile;
 use cairn_support::go::{self, Group, Origin};
 use cairn_support::{progress, target_dir};
 use cairn_tests::Tool;
@@ -20,7 +21,7 @@ use clap::Args;
 
 use crate::cluster::{Cluster, Wishes};
 use crate::cluster::{folder, images};
-use crate::scenarios::{installation, shared_filesystem};
+use crate::scenarios::{image_of, installation, shared_filesystem};
 use results::Results;
 use specs::Outcome;
 
@@ -39,8 +40,9 @@ const VALUES: [&str; 3] = [
 ];
 
 /// Storage classes that the suite makes volumes with, and what the names of specs say that use each. The first is for all others.
-const CLASSES: [(&str, &[&str]); 5] = [
+const CLASSES: [(&str, &[&str]); 6] = [
     ("cairn-suite", &[]),
+    ("cairn-suite-growing-shared", &[]),
     (
         "cairn-suite-shared",
         &["(block volmode)] multiVolume", "(filesystem volmode)] multiVolume"],
@@ -71,6 +73,9 @@ pub(super) struct Options {
     /// An image that was written before, instead of a new one.
     #[arg(long, value_name = "FILE")]
     image: Option<PathBuf>,
+    /// The specs for filesystems as ReadWriteMany, and whole migrations, on a real node in QEMU.
+    #[arg(long)]
+    real_node: bool,
     /// Leaves the cluster up; the next run uses it.
     #[arg(long)]
     keep: bool,
@@ -79,26 +84,22 @@ pub(super) struct Options {
 /// Runs what is left of the suite.
 pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
     let suites = go::ensure_built(&[Group::Suites], Origin::Modules)?;
-    let results_dir = target_dir().join("cairn-kubernetes-e2e");
+    let results_dir: PathBuf = target_dir().join(match options.real_node {
+        true => "cairn-kubernetes-e2e-real-node",
+        false => "cairn-kubernetes-e2e",
+    });
     if options.anew && results_dir.exists() {
         fs::remove_dir_all(&results_dir)?;
     }
     let mut results = Results::open(&results_dir)?;
     write_drivers(&results_dir)?;
     let suite = |tool: Tool, name: &str| {
-        let is_for = |(_, marks): &&(&str, &[&str])| marks.iter().any(|words| name.contains(words));
-        let has_filesystem: bool = name.contains("(filesystem volmode)") || name.contains("different volume mode");
-        let can_mount = |(class, _): &&(&str, &[&str])| {
-            !class.ends_with("shared") || !has_filesystem || shared_filesystem::has_nfs_client()
-        };
-        let (class, _) = CLASSES.iter().filter(can_mount).find(is_for).unwrap_or(&CLASSES[0]);
-        let driver = results_dir.join(class);
+        let driver: PathBuf = results_dir.join(class_of(name, options.real_node));
         tool.args(["-provider", "local", "-storage.testdriver"]).arg(driver)
     };
     let program = suites.join("e2e.test");
-    let mut names = specs::list(suite(Tool::new(&program), ""), &results_dir.join("list.json"))?;
-    names.retain(|name| options.only.is_empty() || options.only.iter().any(|text| name.contains(text)));
-    ensure!(!names.is_empty(), "no spec has such a name");
+    let listed: Vec<String> = specs::list(suite(Tool::new(&program), ""), &results_dir.join("list.json"))?;
+    let names: Vec<String> = chosen(listed, options)?;
     for name in &names {
         if let Some((_, reason)) = IMPOSSIBLE.iter().find(|(words, _)| name.contains(words))
             && results.is_open(name)
@@ -123,6 +124,9 @@ pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
         .into_iter()
         .partition(|name| ALONE.iter().any(|mark| name.contains(mark)));
     let run = |worker: u8, name: &String| -> Result<()> {
+        if let Some(outcome) = real_node::migrate(&cluster, name) {
+            return work.note(outcome);
+        }
         let tool = suite(cluster.tool(&program)?, name);
         let kubectl = suites.join("kubectl");
         let tool = tool
@@ -146,6 +150,29 @@ pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
         progress::during("the cluster removed", |_| folder::remove(dir))?;
     }
     judge(&results, &names)
+}
+
+fn chosen(mut names: Vec<String>, options: &Options) -> Result<Vec<String>> {
+    if options.real_node {
+        names.retain(|name| real_node::is_about_shares(name));
+        names.splice(..0, real_node::MIGRATIONS.map(|(name, _)| name.to_owned()));
+    }
+    names.retain(|name| options.only.is_empty() || options.only.iter().any(|text| name.contains(text)));
+    ensure!(!names.is_empty(), "no spec has such a name");
+    Ok(names)
+}
+
+fn class_of(name: &str, is_on_real_node: bool) -> &'static str {
+    let is_for = |(_, marks): &&(&str, &[&str])| marks.iter().any(|words| name.contains(words));
+    let has_filesystem: bool = name.contains("(filesystem volmode)") || name.contains("different volume mode");
+    let can_mount = |(class, _): &&(&str, &[&str])| {
+        !class.ends_with("shared") || !has_filesystem || shared_filesystem::has_nfs_client()
+    };
+    match CLASSES.iter().filter(can_mount).find(is_for).unwrap_or(&CLASSES[0]).0 {
+        "cairn-suite-growing" if is_on_real_node => "cairn-suite-growing-shared",
+        _ if is_on_real_node => "cairn-suite-shared",
+        class => class,
+    }
 }
 
 /// Writes what the suite is told of the driver, for each class.
@@ -187,12 +214,15 @@ impl Work {
         let logs = self.dir.join("logs");
         fs::create_dir_all(&logs)?;
         let report = self.dir.join(format!("report-{worker}.json"));
-        let outcome = specs::run(suite, name, &report, &logs.join(file_name(name)))?;
+        self.note(specs::run(suite, name, &report, &logs.join(file_name(name)))?)
+    }
+
+    fn note(&self, outcome: Outcome) -> Result<()> {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         ended.0 += 1;
         println!(
-            "  {:3} of {} {:?} {:4.0} s  {name}",
-            ended.0, self.open, outcome.state, outcome.seconds
+            "  {:3} of {} {:?} {:4.0} s  {}",
+            ended.0, self.open, outcome.state, outcome.seconds, outcome.name
         );
         ended.1.add(outcome)
     }
@@ -251,16 +281,18 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
         println!("using the cluster in {}", dir.display());
         return Ok(cluster);
     }
-    let archive = match &options.image {
-        Some(archive) => archive.clone(),
-        None => {
-            let archive = target_dir().join("cairn-image-test.tar");
-            image::build(Profile::Dev, &archive)?;
-            archive
-        }
+    // An unoptimised engine would need all of an emulated CPU for its heartbeats.
+    let profile: Profile = if options.real_node {
+        Profile::Release
+    } else {
+        Profile::Dev
     };
+    let archive: PathBuf = image_of(profile, options.image.as_deref())?;
     let [pods, gnu] = images::write_suite(&target_dir(), &suites.join("agnhost"))?;
     let (mut images, mut values): (Vec<PathBuf>, Vec<&str>) = (vec![archive, pods, gnu], VALUES.into());
+    if options.real_node {
+        return real_node::start(dir, images);
+    }
     if shared_filesystem::has_nfs_client() {
         images.push(shared_filesystem::image(Profile::Dev)?);
         values.push(shared_filesystem::ENABLED);

@@ -33,20 +33,38 @@ pub(crate) fn chart() -> PathBuf {
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
     // Without a selector, the pool would claim the loop devices of other programs on this machine.
     let devices: String = format!("claim=true,pools[0].spec.selector.models[0]={DISK_MODEL}");
-    install_with(cluster, chart, &devices, &set(values))
+    install_with(cluster, chart, &devices, &set(values), cluster.running_nodes().len())
 }
 
 /// Installs with the manual's own pool, in a directory, and perhaps a file of values.
 pub(crate) fn install_as_printed(cluster: &Cluster, file: Option<&str>, values: &[&str]) -> Result<f64> {
     let file: String = file.map(|file| format!(" -f '{file}'")).unwrap_or_default();
-    install_with(cluster, &chart(), PRINTED_POOL, &(file + &set(values)))
+    install_with(
+        cluster,
+        &chart(),
+        PRINTED_POOL,
+        &(file + &set(values)),
+        cluster.running_nodes().len(),
+    )
+}
+
+/// The same with the pool on only these nodes.
+pub(crate) fn install_on(cluster: &Cluster, nodes: &[String], values: &[&str]) -> Result<f64> {
+    let selector: &str = &format!("pools[0].spec.selector.nodes={{{}}}", nodes.join(","));
+    install_with(
+        cluster,
+        &chart(),
+        PRINTED_POOL,
+        &set(&[values, &[selector]].concat()),
+        nodes.len(),
+    )
 }
 
 fn set(values: &[&str]) -> String {
     values.iter().map(|value| format!(" --set '{value}'")).collect()
 }
 
-fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str) -> Result<f64> {
+fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str, nodes: usize) -> Result<f64> {
     let start = Instant::now();
     GETTING_STARTED.follow("1. Install the chart", |page| {
         page.replace(PUBLISHED, &format!("'{}'", chart.display()))?;
@@ -60,7 +78,6 @@ fn install_with(cluster: &Cluster, chart: &Path, pool: &str, flags: &str) -> Res
             .kubectl()
             .args(["get", "storagepool", "default", "-o", ready])
             .ok()?;
-        let nodes: usize = cluster.running_nodes().len();
         ensure!(pool.stdout == format!("True {nodes}"), "it says {:?}", pool.stdout);
         Ok(())
     })?;

@@ -17,6 +17,7 @@ pub(crate) mod installation;
 pub(crate) mod keys;
 pub(crate) mod lost_blocks;
 pub(crate) mod migration;
+pub(crate) mod migration_modes;
 mod mirrors;
 pub(crate) mod mistakes;
 pub(crate) mod newcomer;

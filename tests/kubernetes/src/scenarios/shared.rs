@@ -6,8 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use cairn_support::{apt, progress};
 use serde_json::{Value, json};
 
+use super::migration_modes::{self, Mode};
 use super::typing::{apply, await_fields, get, kubectl, patiently, typed, wish};
-use super::{installation, printed, shared_filesystem, volumes};
+use super::{installation, plugin, printed, shared_filesystem, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -111,5 +112,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     await_fields(cluster, "pvc/vm-disk", "{.status.phase}", "Bound")?;
     let volume: String = get(cluster, "pvc/vm-disk", "{.spec.volumeName}")?;
     progress::during("a ReadWriteMany block volume", |_| migrate(cluster, &volume))?;
-    progress::during("the same volume over iSCSI", |_| export(cluster, &volume))
+    progress::during("the same volume over iSCSI", |_| export(cluster, &volume))?;
+    plugin::install_built(cluster)?;
+    let mut modes: Vec<Mode> = vec![Mode::Raw, Mode::ReadWriteOncePod];
+    modes.extend(shared_filesystem::has_nfs_client().then_some(Mode::ReadWriteMany));
+    migration_modes::prove(cluster, "node2", &modes)
 }

@@ -48,6 +48,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-cloudnative-pg", &["kube", "--scratch", "test", "--cloudnative-pg-only"]),
     kube("kube-throttled", &["kube", "--scratch", "year", "--months", "0", "--throttle-cpu", "10", "--throttle-disk", "50"]),
     kube("kube-e2e", &["kube", "--scratch", "e2e", "--anew"]),
+    kube("kube-e2e-real-node", &["kube", "--scratch", "e2e", "--anew", "--real-node"]),
     tests(Part::Backups, "object-stores", "backups", &["--ignored", "stores::"]).needs(&[Clients, S3, ObjectStores]),
     tests(Part::Encryption, "key-services", "encryption", &["--ignored", "services::"]).needs(&[Clients, KeyServices]),
     tests(Part::Kernel, "memory-pressure", "kernel", &["--ignored", "relay::"]).needs(&[Clients, VirtualMachines]),

@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, machine};
 use workloads::{MOBILE, PODS};
 
 pub(crate) const NODES: u8 = 4;
-const NODE: &str = "node4";
+pub(crate) const NODE: &str = "node4";
 const TAINT: &str = "emulated";
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 /// What the kernel and systemd print when a volume is gone before its users are.
