@@ -60,7 +60,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
     ("IscsiPortalDead", |it| portal(it, Some(""))),
     ("IscsiPortalDead", |it| { info(it).iscsi_address = Some(String::new()); volume(it).iscsi_target = "iqn".to_owned(); }),
-    ("IscsiPortalDead", |it| volume(it).iscsi_portals.push(api::IscsiPortal::default())),
+    ("IscsiPortalDead", |it| { portal(it, None); volume(it).iscsi_portals[0].node = "gone".to_owned(); }),
     ("QuotaNearlyUsed", |it| quota(it, 8, 10)),
     ("QuotaNearlyUsed", |it| quota(it, 1, 0)),
     ("BackupFailed", |it| label(it, "cairn.storage/failed-backup-1", "snapshot")),
