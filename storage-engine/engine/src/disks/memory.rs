@@ -115,15 +115,28 @@ pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Moun
     Mount::of(path).filter(|_| !path.starts_with(backend.places().dev) || has_content())
 }
 
+/// A device that was there. The kernel gives a freed name to the next device, but no sequence number twice; before Linux 5.15 it has none.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Sighting {
+    path: PathBuf,
+    sequence: String,
+}
+
 /// The devices that may be a disk. One that another stands on, such as a path of a multipath device, shows that one's content.
-fn devices(backend: &dyn DiskBackend) -> Vec<PathBuf> {
+fn devices(backend: &dyn DiskBackend) -> Vec<Sighting> {
     let places: Places = backend.places();
     sysfs::list(&places)
         .unwrap_or_default()
         .iter()
         .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
-        .map(|device| places.node(&device.name))
-        .filter(|node| node.exists())
+        .map(|device| Sighting {
+            path: places.node(&device.name),
+            // A partition has that of its disk.
+            sequence: ["diskseq", "../diskseq"]
+                .map(|file| sysfs::text(&device.folder.join(file)))
+                .concat(),
+        })
+        .filter(|device| device.path.exists())
         .collect()
 }
 
@@ -149,20 +162,20 @@ pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
         path: slot.config.path.clone(),
         pool: slot.config.pool.clone(),
     };
-    let is_new = |path: &PathBuf| *path != added.path && !slot.searched.contains(path);
-    let (mut present, mut has_appeared): (Vec<PathBuf>, bool) = (devices(backend.as_ref()), false);
+    let is_new = |device: &Sighting| device.path != added.path && !slot.searched.contains(device);
+    let (mut present, mut has_appeared): (Vec<Sighting>, bool) = (devices(backend.as_ref()), false);
     // A device that could not be read is searched again.
-    present.retain(|path| {
-        !is_new(path)
+    present.retain(|device| {
+        !is_new(device)
             || backend
-                .peek(path)
+                .peek(&device.path)
                 .inspect(|label| has_appeared |= label.as_ref().is_some_and(|label| label.disk == id))
                 .is_ok()
     });
     let found: Option<PathBuf> = has_appeared
         .then(|| find(backend.as_ref(), &added).ok())
         .flatten()
-        .filter(is_new);
+        .filter(|path| present.iter().any(|device| device.path == *path && is_new(device)));
     disks.update_missing(id, |slot| {
         slot.searched.clone_from(&present);
         if let Some(path) = &found {
@@ -181,7 +194,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
     if is_in_place && !is_covered(backend, &added.path) {
         return Ok(added.path.clone());
     }
-    let mut found: Vec<PathBuf> = devices(backend);
+    let mut found: Vec<PathBuf> = Vec::from_iter(devices(backend).into_iter().map(|device| device.path));
     found.retain(|path| is_it(path));
     match found.len() {
         // Opening it will say who uses it.
@@ -202,6 +215,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::DiskConfig;
     use crate::fakes::World;
 
     #[test]
@@ -223,6 +237,33 @@ mod tests {
             remember(directory.path(), added(3, "/d")).is_err(),
             "nothing is forgotten silently"
         );
+    }
+
+    #[test]
+    fn a_missing_disk_is_followed_to_a_name_that_another_device_has_just_freed() {
+        let directory: tempfile::TempDir = tempfile::tempdir().unwrap();
+        let root: PathBuf = directory.path().canonicalize().unwrap();
+        let (world, away, node): (World, PathBuf, PathBuf) = (World::default(), root.join("a"), root.join("dev/sdc"));
+        World::format(&world, &away);
+        let (id, folder): (DiskId, PathBuf) = (world.label(&away).disk, root.join("sys/block/sdc"));
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::create_dir(root.join("dev")).unwrap();
+        for (file, text) in [("size", "2048"), ("dev", "8:32"), ("diskseq", "7")] {
+            std::fs::write(folder.join(file), text).unwrap();
+        }
+        std::fs::write(&node, "").unwrap();
+        let disks: DiskSet = DiskSet::inspect(std::sync::Arc::new(world.clone()), &[]);
+        let config: DiskConfig = DiskDefaults::default().disk(root.join("dev/sdb"), String::new());
+        disks.miss(id, config, String::new(), None);
+        let is_followed = || {
+            follow_device(&disks, id, &disks.views()[0]);
+            disks.views()[0].config.path == node
+        };
+        assert!(!is_followed());
+        world.show_at(&away, &node);
+        assert!(!is_followed(), "a copy onto a device that was there");
+        std::fs::write(folder.join("diskseq"), "8").unwrap();
+        assert!(is_followed());
     }
 
     #[test]

@@ -61,7 +61,7 @@ pub struct DiskView {
     /// With `expected`: the mount on which its file was last seen to be absent, if it ever was.
     pub(crate) absent_on: Option<Mount>,
     /// With `expected`: the devices that were there when it was last looked for.
-    pub(crate) searched: Vec<PathBuf>,
+    pub(crate) searched: Vec<super::memory::Sighting>,
     /// The size of its device, if that has grown since it was formatted.
     pub grown_to_bytes: Option<u64>,
     /// Of a file: the size of its filesystem, as it was last found.
