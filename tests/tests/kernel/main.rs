@@ -208,16 +208,20 @@ fn small_sectors(cluster: &Cluster, guest: &Machine) -> Result<()> {
     pod.stop()
 }
 
-/// A device that the host keeps open, as LVM does with a guest's volume group, does not keep its volume attached.
+/// A process that has a device open keeps its volume attached. The kernel alone, as with a guest's volume group that LVM has activated,
+/// does not.
 fn held_open(cluster: &Cluster, guest: &Machine) -> Result<()> {
     cluster.create_volume("held", 16 * MIB)?;
     let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
     let pod: Kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "held", "")?;
     pod.start()?;
-    guest.run("setsid sleep 600 <$(ls /dev/ublkb*) >/dev/null 2>&1 & echo $! >/tmp/holder.pid")?;
+    guest.run("d=$(ls /dev/ublkb*); losetup /dev/loop7 $d; { setsid sleep 600 >/dev/null 2>&1 & } 3<$d; echo $! >/tmp/holder.pid")?;
+    let refusal: String = format!("{:#}", pod.stop().err().context("it was unstaged")?);
+    ensure!(refusal.contains("is still in use: sleep"), "{refusal}");
+    guest.run("p=$(cat /tmp/holder.pid); kill $p; while [ -e /proc/$p/root ]; do sleep 0.1; done")?;
     pod.stop()?;
     ensure!(cluster.volume("held")?["attached_to"].is_null(), "it is still attached");
-    guest.run("kill $(cat /tmp/holder.pid)").map(drop)
+    guest.run("losetup -d /dev/loop7").map(drop)
 }
 
 /// Stages and publishes a pod's volume, or the way back.
