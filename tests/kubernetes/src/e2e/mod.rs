@@ -128,7 +128,7 @@ pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
             return work.note(outcome);
         }
         let tool = suite(cluster.tool(&program)?, name);
-        let kubectl = suites.join("kubectl");
+        let kubectl: PathBuf = cluster.commands().join("kubectl");
         let tool = tool
             .arg("-kubectl-path")
             .arg(kubectl)

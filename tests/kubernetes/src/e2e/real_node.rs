@@ -22,18 +22,28 @@ pub(super) const MIGRATIONS: [(&str, Mode); 3] = [
     ("Migration of a ReadWriteOncePod PVC [Serial]", Mode::ReadWriteOncePod),
     ("Migration of a ReadWriteMany PVC [Serial]", Mode::ReadWriteMany),
 ];
+const PATTERNS: [&str; 3] = [
+    "Dynamic PV (default fs)",
+    "Dynamic PV (filesystem volmode)",
+    "Dynamic Snapshot",
+];
+/// What the names of specs say that choose another access mode, or test the scheduler.
+const UNRELATED: [&str; 5] = [
+    " rwop ",
+    "] read-write-once-pod ",
+    "] seLinuxMount ",
+    "] capacity ",
+    "] volumeLimits ",
+];
 /// The suite does not wait for nodes with this taint, and puts no pod there.
 const TAINT: &str = "node-role.kubernetes.io/control-plane:NoSchedule";
 
-/// Whether a spec provisions filesystems of the class's type.
+/// Whether a spec provisions filesystems of the class's type and access mode.
 pub(super) fn is_about_shares(name: &str) -> bool {
-    [
-        "Dynamic PV (default fs)",
-        "Dynamic PV (filesystem volmode)",
-        "Dynamic Snapshot",
-    ]
-    .iter()
-    .any(|pattern| name.contains(&format!("[Testpattern: {pattern}")))
+    PATTERNS
+        .iter()
+        .any(|pattern| name.contains(&format!("[Testpattern: {pattern}")))
+        && !UNRELATED.iter().any(|words| name.contains(words))
 }
 
 pub(super) fn start(dir: &Path, mut images: Vec<PathBuf>) -> Result<Cluster> {
