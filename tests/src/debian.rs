@@ -19,7 +19,7 @@ pub const GANESHA: [(&str, &str); 3] = [
     ("libntirpc15.11", "15.11-3~bpo13+2"),
 ];
 /// When Debian had those versions.
-const GANESHA_TIME: &str = "20270104T000000Z";
+const GANESHA_TIME: &str = "20270103T081433Z";
 /// Debian's archive as it was at the time that follows this.
 const ARCHIVE: &str = "http://snapshot.debian.org/archive/debian/";
 /// The environment variable with another one, such as a mirror of it. It replaces all times.
@@ -31,10 +31,13 @@ pub fn unpack(root: &Path, architecture: &str, release: &str, packages: &[&str])
     unpack_as_of(GANESHA_TIME, root, architecture, release, packages)
 }
 
-/// The same for versions that Debian had at this time.
-pub fn unpack_as_of(time: &str, root: &Path, architecture: &str, release: &str, packages: &[&str]) -> Result<()> {
-    let archives: String =
-        std::env::var(ARCHIVE_VARIABLE).unwrap_or_else(|_| format!("{ARCHIVE}{time} {ARCHIVE}{GANESHA_TIME}"));
+/// The same for versions that Debian had at any of these times, which spaces separate.
+pub fn unpack_as_of(times: &str, root: &Path, architecture: &str, release: &str, packages: &[&str]) -> Result<()> {
+    let snapshots = times
+        .split(' ')
+        .chain([GANESHA_TIME])
+        .map(|time| format!("{ARCHIVE}{time} "));
+    let archives: String = std::env::var(ARCHIVE_VARIABLE).unwrap_or_else(|_| snapshots.collect());
     Tool::new("bash")
         .args(["-euo", "pipefail", "-c", include_str!("unpack.sh"), "unpack"])
         .arg(root)

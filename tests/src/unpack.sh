@@ -23,7 +23,11 @@ get update || true
 download() { get install --download-only --no-install-recommends -y "$@"; }
 download "$@" || {
     [[ $* == *=* ]]
-    [[ -n $release ]] || sources=(-o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=-)
+    if [[ -z $release ]]; then
+        # This machine's sources stay, so that the archives need only have what those lack.
+        [[ ! -f /etc/apt/sources.list ]] || cat /etc/apt/sources.list >"$apt/sources.list"
+        sources=(-o "Dir::Etc::sourcelist=$apt/sources.list")
+    fi
     for archive in $(printf '%s\n' $archives | sort -u); do
         printf "deb [signed-by=$keys check-valid-until=no] %s %s main\n" "$archive" "${release:-$own}" \
             "$archive" "${release:-$own}-updates" ${release:+"$archive" "$release-backports"} \

@@ -1,7 +1,8 @@
 //! The version of each Debian package that a release unpacks for its images.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_support::root;
@@ -10,7 +11,7 @@ use cairn_tests::{Tool, debian};
 use super::toolchain::{PLATFORMS, Platform};
 use crate::image::{self, System};
 
-/// After its comment and the time, each line is `SET ARCHITECTURE NAME=VERSION`.
+/// After its comment and the times, each line is `SET ARCHITECTURE NAME=VERSION`.
 const FILE: &str = "xtask/release/debian.pins";
 const COMMENT: &str = "# Written by `cargo xtask release --update-pins`.";
 const TIME: &str = "time ";
@@ -85,11 +86,34 @@ pub(super) fn check_machine() -> Result<()> {
     Ok(())
 }
 
+/// A time as `date` reads it, in the form of the archive's addresses.
+fn time(text: &str) -> Result<String> {
+    let said: String = Tool::new("date")
+        .args(["-u", "-d", text, "+%Y%m%dT%H%M%SZ"])
+        .ok()?
+        .stdout;
+    Ok(said.trim().to_owned())
+}
+
+/// When Debian's archive had what apt's lists in `dir` have. A mirror may lag by days, and a version that was replaced meanwhile is in no
+/// snapshot of the present. The archive takes a snapshot within six hours. A suite that has not changed for a month is in any of them.
+fn mirror_times(dir: &Path) -> Result<BTreeSet<String>> {
+    let (mut times, oldest): (BTreeSet<String>, String) = (BTreeSet::new(), time("30 days ago")?);
+    for list in fs::read_dir(dir)? {
+        let path: PathBuf = list?.path();
+        if path.to_string_lossy().ends_with("Release") {
+            let release: String = fs::read_to_string(&path)?;
+            let date: Option<&str> = release.lines().find_map(|line| line.strip_prefix("Date: "));
+            times.extend(date.map(|date| time(&format!("{date} + 6 hours"))).transpose()?);
+        }
+    }
+    Ok(times.split_off(&oldest))
+}
+
 /// Pins the newest versions, except for NFS-Ganesha itself.
 pub(super) fn update(work: &Path) -> Result<()> {
     check_machine()?;
-    let now: String = Tool::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).ok()?.stdout;
-    let mut file: String = format!("{COMMENT}\n{TIME}{now}");
+    let (mut times, mut pins): (BTreeSet<String>, String) = ([time("now")?].into(), String::new());
     let dir: &Path = &work.join("pins");
     for Platform(_, architecture, _) in PLATFORMS.into_iter().filter(|platform| platform.0 == "linux") {
         for set in [Set::Tools, Set::Ganesha] {
@@ -97,12 +121,14 @@ pub(super) fn update(work: &Path) -> Result<()> {
                 Set::Tools => debian::unpack(dir, architecture, "", &image::PACKAGES.map(|package| package.name))?,
                 Set::Ganesha => debian::unpack_ganesha(dir, architecture)?,
             }
-            file.extend(versions(dir)?.iter().map(|pin| set.prefix(architecture) + pin + "\n"));
+            times.extend(mirror_times(&dir.with_extension("apt").join("lists"))?);
+            pins.extend(versions(dir)?.iter().map(|pin| set.prefix(architecture) + pin + "\n"));
             // The lists of packages are those of one release.
             fs::remove_dir_all(dir.with_extension("apt"))?;
         }
     }
-    fs::write(root().join(FILE), file)?;
+    let times: String = Vec::from_iter(times).join(" ");
+    fs::write(root().join(FILE), format!("{COMMENT}\n{TIME}{times}\n{pins}"))?;
     println!("wrote {FILE}");
     Ok(())
 }
@@ -110,6 +136,21 @@ pub(super) fn update(work: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mirror_that_lags_is_pinned_at_its_own_time() {
+        let lists: tempfile::TempDir = tempfile::tempdir().unwrap();
+        for (name, date) in [
+            ("a_dists_security_InRelease", "Fri, 02 Jan 2099 22:59:00 UTC"),
+            ("a_dists_stable_InRelease", "Sat, 10 Jun 2023 08:00:00 UTC"),
+        ] {
+            fs::write(lists.path().join(name), format!("Suite: x\nDate: {date}\n")).unwrap();
+        }
+        assert_eq!(
+            Vec::from_iter(mirror_times(lists.path()).unwrap()),
+            ["20990103T045900Z"]
+        );
+    }
 
     #[test]
     fn the_pins_have_the_images_tools_and_the_ganesha_that_is_tested() {
