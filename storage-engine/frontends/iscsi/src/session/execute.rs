@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 
 use super::management::Response;
+use super::pipeline::{PENDING_BYTES_MAX, Pipeline, SLOW_TICKS};
 use super::{Session, Task, TaskId};
 use crate::Unit;
 use crate::limits::UNSENT_BYTES_MAX;
@@ -12,10 +13,6 @@ use crate::scsi::reservations::{Change, Notice, Table};
 use crate::scsi::{Class, Outcome, Sense, Step, Then, bytes_of};
 use crate::unit::{Reservations, State};
 use crate::wire::Header;
-
-/// With one more operation, this stays below the 16 MiB at which a disk's thread stops reading a connection. An initiator gives up on a
-/// target that does not hear its pings.
-const PENDING_BYTES_MAX: u64 = 7 << 20;
 
 /// What an operation in flight is for.
 pub(super) enum Pending {
@@ -34,6 +31,8 @@ pub(super) struct InFlight {
     /// What it transfers.
     pub(super) bytes: u64,
     pub(super) may_write: bool,
+    /// The tick of its submission.
+    since: u64,
 }
 
 fn is_change(task: &Task, step: &Step) -> bool {
@@ -43,14 +42,32 @@ fn is_change(task: &Task, step: &Step) -> bool {
 impl Session {
     pub(super) fn submit(&mut self, op: BlockOp, purpose: Pending) {
         self.serial_last += 1;
-        self.pending_bytes += op.payload_bytes();
         let own: InFlight = InFlight {
             purpose,
             bytes: op.payload_bytes(),
             may_write: op.needs_attachment() && op != BlockOp::Reservations { replace: None },
+            since: self.ticks,
         };
+        self.pipeline(own.may_write).bytes += own.bytes;
         self.pending.insert(Tag(self.serial_last), own);
         self.requests.push((Tag(self.serial_last), op));
+    }
+
+    const fn pipeline(&mut self, may_write: bool) -> &mut Pipeline {
+        if may_write { &mut self.writes } else { &mut self.reads }
+    }
+
+    /// The volume has answered an operation. A read is slow, too, if the link has not taken those before it for a tick.
+    pub(super) fn leave_pipeline(&mut self, own: &InFlight) {
+        let is_sending: bool = !own.may_write && self.writer.unsent_bytes() > 0;
+        let is_slow: bool = self.ticks - own.since >= SLOW_TICKS || (is_sending && self.ticks > self.sent_at + 1);
+        let pipeline: &mut Pipeline = self.pipeline(own.may_write);
+        if is_slow {
+            pipeline.narrow();
+        } else if !is_sending {
+            pipeline.widen(own.bytes);
+        }
+        pipeline.bytes -= own.bytes;
     }
 
     pub(super) fn run_queue(&mut self) {
@@ -98,10 +115,10 @@ impl Session {
             return;
         };
         let waits: bool = self.is_dormant(task)
-            || self.pending_bytes >= PENDING_BYTES_MAX
+            || self.reads.bytes + self.writes.bytes >= PENDING_BYTES_MAX
             || match is_change(task, &step) {
-                true => !self.lease.is_held(state.ticks),
-                false => self.writer.unsent_bytes() >= UNSENT_BYTES_MAX,
+                true => self.writes.is_full() || !self.lease.is_held(state.ticks),
+                false => self.reads.is_full() || self.writer.unsent_bytes() >= UNSENT_BYTES_MAX,
             };
         let Some(is_admitted) = state.admits(self.nexus, task.class).filter(|_| !waits) else {
             return self.queue.push_back((id, step));

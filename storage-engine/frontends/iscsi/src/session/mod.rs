@@ -13,6 +13,7 @@ mod data_out;
 mod execute;
 mod lease;
 mod management;
+mod pipeline;
 mod respond;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,6 +33,7 @@ use backlog::Backlog;
 use data_out::DataOut;
 use execute::InFlight;
 use lease::Lease;
+use pipeline::Pipeline;
 
 /// Flags of a command.
 const READS: u8 = 0x40;
@@ -96,7 +98,10 @@ pub struct Session {
     queue: VecDeque<(TaskId, Step)>,
     requests: Vec<(Tag, BlockOp)>,
     pending: BTreeMap<Tag, InFlight>,
-    pending_bytes: u64,
+    reads: Pipeline,
+    writes: Pipeline,
+    /// The tick at which its output was last taken.
+    sent_at: u64,
     lease: Lease,
     /// The unit's version and ticks, when it was last looked at.
     version: u64,
@@ -148,7 +153,9 @@ impl Session {
             pending: BTreeMap::new(),
             version: 0,
             ticks,
-            pending_bytes: 0,
+            reads: Pipeline::NEW,
+            writes: Pipeline::NEW,
+            sent_at: ticks,
             silent_ticks: 0,
             stalled_ticks: 0,
             has_reply: false,
@@ -344,7 +351,7 @@ impl FrontendSession for Session {
     fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>) {
         (self.stalled_ticks, self.has_reply) = (0, true);
         if let Some(own) = self.pending.remove(&tag) {
-            self.pending_bytes -= own.bytes;
+            self.leave_pipeline(&own);
             self.completed(own.purpose, result);
         }
     }
@@ -354,6 +361,7 @@ impl FrontendSession for Session {
         if self.writer.unsent_bytes() >= SEGMENT_BYTES_MAX as usize {
             self.silent_ticks = 0;
         }
+        self.sent_at = self.ticks;
         self.writer.take(output);
     }
 

@@ -163,6 +163,71 @@ fn under_a_limit_the_oldest_write_ends_before_the_others_have_begun() {
     assert_eq!(statuses, Vec::from_iter(0..8));
 }
 
+/// Six hosts share 2 MiB/s in order of arrival, each with a full window. The last comes late.
+#[test]
+fn hosts_that_share_a_limit_each_end_a_write_before_a_ping_times_out() {
+    let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
+    let mut hosts: [Initiator; 6] = ["a", "b", "c", "d", "e", "f"].map(|name| ready(&unit, name, &mut disk));
+    let mut volume: VecDeque<(usize, Tag, BlockOp)> = VecDeque::new();
+    let starts: [u64; 6] = [0, 0, 0, 0, 0, 20];
+    let (mut ended, mut budget): ([u64; 6], u64) = (starts, 0);
+    for tick in 0..80 {
+        for (number, host) in hosts.iter_mut().enumerate() {
+            for tag in (0..COMMANDS_MAX).filter(|_| tick == starts[number]) {
+                host.command(tag, WRITES, &WRITE_ALL, DISK_BYTES as u32, &vec![1; 64 << 10]);
+            }
+            let mut sent: VecDeque<Pdu> = host.output().into();
+            while let Some(Pdu { header, .. }) = sent.pop_front() {
+                let pong: Header = Header::new(opcode::NOP_OUT | 0x40, FINAL, NO_TAG);
+                match header.opcode() {
+                    opcode::R2T => answer(host, &header),
+                    opcode::NOP_IN => host.send(pong.with(at::TRANSFER_TAG, header.get(at::TRANSFER_TAG)), &[]),
+                    _ => ended[number] = tick,
+                }
+                sent.extend(host.output());
+            }
+            volume.extend(host.requests.drain(..).map(|(tag, op)| (number, tag, op)));
+            assert!(tick < ended[number] + 30, "host {number} has ended no write for 15 s");
+        }
+        budget += 1 << 20;
+        while let Some((number, tag, op)) = volume.pop_front_if(|(_, _, op)| op.payload_bytes() <= budget) {
+            budget -= op.payload_bytes();
+            hosts[number].session.complete(tag, Ok(disk.apply(&op)));
+        }
+        unit.tick();
+    }
+}
+
+#[test]
+fn the_pipeline_of_reads_grows_on_a_fast_link_and_shrinks_on_a_slow_one() {
+    let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
+    let mut initiator: Initiator = ready(&unit, "a", &mut disk);
+    for tag in 0..COMMANDS_MAX {
+        initiator.command(tag, READS, &READ_ALL, DISK_BYTES as u32, &[]);
+    }
+    let mut complete = |initiator: &mut Initiator| {
+        let (tag, op): (Tag, BlockOp) = initiator.requests.remove(0);
+        initiator.session.complete(tag, Ok(disk.apply(&op)));
+    };
+    for _ in 0..20 {
+        complete(&mut initiator);
+        initiator.output();
+        initiator.output();
+    }
+    assert_eq!(initiator.requests.len(), 7);
+    complete(&mut initiator);
+    for _ in 0..2 {
+        unit.tick();
+        initiator.session.take_requests(&mut initiator.requests);
+    }
+    while !initiator.requests.is_empty() {
+        complete(&mut initiator);
+    }
+    initiator.output();
+    initiator.output();
+    assert_eq!(initiator.requests.len(), 1);
+}
+
 #[test]
 fn data_gives_way_to_a_backlog_of_requests_until_a_round_trip_brings_none() {
     let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
