@@ -4,6 +4,9 @@
 //! When the arena is exhausted, page-aligned heap memory is used up to a limit, beyond which frontends and peers must wait. Frontends
 //! are refused first, so that replication from peers can always drain. The core bounds its own use and is never refused.
 //!
+//! Read data waits for as long as its client takes, so it may keep only half of the frontends' share. Beyond that it is copied out, or a
+//! few slow readers would lock out all writes and Raft messages.
+//!
 //! Requests queued for a stalled disk may pin the whole budget. The budget doubles then, so that
 //! the thread can still serve its clients from other replicas. The core queues no more for a
 //! stalled disk.
@@ -158,6 +161,12 @@ impl BufferPool {
         let used = self.used_bytes();
         // A single payload larger than the limit is let through when nothing else is in use: it would wait for ever.
         used == 0 || used + length <= limit
+    }
+
+    /// Whether read data must not wait for its client in these buffers.
+    pub(crate) fn is_scarce(&self) -> bool {
+        let budget: usize = self.shared.length + self.shared.heap_bytes_max;
+        self.used_bytes() > (budget - budget / RESERVE_DIVISOR) / 2
     }
 
     /// Bytes handed out and not yet back, in whole pages.

@@ -236,10 +236,10 @@ impl<'a, M: Machine> Turner<'a, M> {
             Effect::Send { to, message } => self.links.send(&mut self.context, to, message),
             Effect::Write { io, offset, buffers } => self.disk.write(&mut self.context, io, offset, buffers),
             Effect::Read { io, offset, length } => self.disk.read(&mut self.context, io, offset, length),
-            Effect::DeviceReply { device, tag, result } => self.streams.reply(device, tag, result),
+            Effect::DeviceReply { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
             Effect::Decrypt { device, tag, read } => {
                 if let Some(result) = self.decryptors.decrypt(device, tag, read) {
-                    self.streams.reply(device, tag, result);
+                    self.streams.reply(&self.context, device, tag, result);
                 }
             }
             Effect::CommandReply { id, result } => {
@@ -314,7 +314,7 @@ impl<'a, M: Machine> Turner<'a, M> {
                 Request::CloseStreamsOf { group, keeps_snapshots } => {
                     self.streams.close_group(&mut self.context, group, keeps_snapshots);
                 }
-                Request::Decrypted { device, tag, result } => self.streams.reply(device, tag, result),
+                Request::Decrypted { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
                 Request::Stop => {
                     self.streams.start_draining(&mut self.context);
                     self.stop_at.get_or_insert(self.context.now.after(DRAIN_TIME_MAX));

@@ -24,7 +24,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, FrontendSession, Tag as RequestTag, Want};
+use cairn_api::block::{
+    BlockError, BlockOp, BlockReply, DeviceInfo, FrontendSession, ReadPiece, Tag as RequestTag, Want,
+};
 use cairn_api::client::ClientId;
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, Event};
@@ -199,12 +201,27 @@ impl Streams {
     }
 
     /// The core has answered a request.
-    pub(crate) fn reply(&mut self, device: DeviceId, tag: RequestTag, result: Result<BlockReply, BlockError>) {
+    pub(crate) fn reply(
+        &mut self,
+        context: &Context,
+        device: DeviceId,
+        tag: RequestTag,
+        mut result: Result<BlockReply, BlockError>,
+    ) {
         let Some(stream) = self.streams.get_mut(&device) else {
             return;
         };
         if let Some(bytes) = stream.in_flight.remove(&tag) {
             stream.in_flight_bytes -= bytes;
+        }
+        if let Ok(BlockReply::Read(pieces)) = &mut result
+            && context.pool.is_scarce()
+        {
+            for piece in pieces {
+                if let ReadPiece::Data(data) = piece {
+                    *data = Bytes::copy_from_slice(data);
+                }
+            }
         }
         stream.session.complete(tag, result);
         self.dirty.insert(device);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
+use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Decryption, DeviceId, Effect, Event, IoId};
 use cairn_reactor::{Machine, Opening, ReactorHandle};
@@ -292,6 +292,65 @@ fn a_client_that_does_not_read_its_replies_is_held_back() {
         assert_eq!(reply(&mut stream).2.len(), LENGTH);
     }
     asking.join().unwrap();
+    reactor.stop();
+    reactor.join().unwrap();
+}
+
+#[test]
+fn readers_that_take_no_replies_leave_the_buffers_to_a_writer() {
+    let (bench, (tell, events)) = (Bench::new(), mpsc::channel());
+    let mut reads: BTreeMap<IoId, (DeviceId, Tag)> = BTreeMap::new();
+    let machine = Fake(move |_, event: Event, effects: &mut Vec<Effect>| match event {
+        Event::Device {
+            device,
+            tag,
+            op: BlockOp::Read { offset, length },
+        } => {
+            reads.insert(IoId(device.0), (device, tag));
+            effects.push(Effect::Read {
+                io: IoId(device.0),
+                offset,
+                length,
+            });
+        }
+        Event::Read { io, result } => {
+            let ((device, tag), data) = (reads[&io], ReadPiece::Data(result.unwrap()));
+            effects.push(Effect::DeviceReply {
+                device,
+                tag,
+                result: Ok(BlockReply::Read(vec![data])),
+            });
+            tell.send(()).unwrap();
+        }
+        Event::Device { device, tag, .. } => effects.push(Effect::DeviceReply {
+            device,
+            tag,
+            result: Ok(BlockReply::Done),
+        }),
+        _ => {}
+    });
+    let (reactor, _) = bench.start("disk", machine);
+    let length: usize = 2 << 20;
+    let mut writer: UnixStream = connect(&reactor);
+    let mut write = |tag: u64| {
+        writer.set_write_timeout(Some(common::TIMEOUT)).unwrap();
+        writer
+            .write_all(&[&request(1, tag, length)[..], &vec![1; length]].concat())
+            .unwrap();
+        assert_eq!(reply(&mut writer), (0, tag, Vec::new()));
+    };
+    write(1);
+    // They ask for the whole budget.
+    let count: u64 = 2 * reactor.counters().arena_bytes.load(Ordering::Relaxed) / length as u64;
+    let read = |_| {
+        let mut reader: UnixStream = connect(&reactor);
+        reader.write_all(&request(2, 0, length)).unwrap();
+        events.recv_timeout(common::TIMEOUT).unwrap();
+        reader
+    };
+    let readers: Vec<UnixStream> = (0..count).map(read).collect();
+    write(2);
+    drop(readers);
     reactor.stop();
     reactor.join().unwrap();
 }
