@@ -34,6 +34,7 @@ pub mod rot;
 pub mod s3;
 pub mod samples;
 pub mod schema;
+pub mod share;
 pub mod small;
 pub mod stalls;
 pub mod stopwatch;

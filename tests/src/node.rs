@@ -282,5 +282,12 @@ impl Drop for Node {
             let _ = Tool::new("losetup").args(["--detach", &device]).run();
         }
         let _ = self.kill_driver_and_keepers();
+        for id in logged_ids(&self.log(), "the stand-in is ready") {
+            // One that has ended may have left its id to another process.
+            let line: String = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            if line.contains(&*self.dir.to_string_lossy()) {
+                let _ = kill(Pid::from_raw(id.cast_signed()), Signal::SIGKILL);
+            }
+        }
     }
 }

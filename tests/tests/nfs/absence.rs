@@ -1,13 +1,15 @@
 //! A node that is away: its plugin is being replaced, or it is cut off and fenced.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::vm::Kernel;
-use cairn_tests::{ClusterOptions, previous, wait};
+use cairn_tests::{ClusterOptions, previous, share, wait};
 use serde_json::Value;
 
 use crate::kubelet::Kubelet;
@@ -18,8 +20,36 @@ use crate::writer::{self, longest_ms};
 const ABSENCE_S: &str = "CAIRN_ABSENCE_S";
 const PREVIOUS: &str = "previous-csi";
 
-/// The plugins of the file server and of a client stop together, as on a node that is both. Returns the longest waits in seconds: of
-/// open files, of new opens, and of new opens on the other client alone.
+/// Makes the nodes that can serve clients, too.
+fn mount_on_servers(site: &mut Site<'_>) -> Result<()> {
+    for node in 0..site.nodes.len() {
+        site.nodes[node].stop_driver()?;
+        share::stage(&site.nodes[node], &site.cluster.engines[node].config.name, VOLUME)?;
+        site.start_plugin(node)?;
+    }
+    Ok(())
+}
+
+/// Calls NFS's null procedure through such a node's forwarder, and returns the connection.
+fn call_from(site: &Site<'_>, node: usize) -> Result<TcpStream> {
+    // The record mark, an id, a call of RPC 2 to procedure 0 of NFS 4, and no credentials.
+    let call: [u32; 11] = [0x8000_0028, 7, 0, 2, 100_003, 4, 0, 0, 0, 0, 0];
+    wait::until("the server's own node reaches the file server", TIMEOUT, || {
+        let (mut stream, mut reply): (TcpStream, [u8; 28]) =
+            (share::connect_to_forwarder(&site.nodes[node], VOLUME)?, [0; 28]);
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(call.map(u32::to_be_bytes).as_flattened())?;
+        stream.read_exact(&mut reply)?;
+        ensure!(
+            reply[4..12] == [0, 0, 0, 7, 0, 0, 0, 1] && reply[24..] == [0; 4],
+            "{reply:?}"
+        );
+        Ok(stream)
+    })
+}
+
+/// The plugin of the file server stops, whose node is also a client. So does that of the guest's first client, which has the locks that
+/// such a node would. Returns the longest waits in seconds: of open files, of new opens, and of new opens on the other client alone.
 fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) -> Result<[f64; 3]> {
     writer::start(site, pods)?;
     let node: usize = site.server()?;
@@ -29,9 +59,11 @@ fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) 
         &format!("dash -c 'cd {}; {opener}'", pods[1].target().display()),
     )?;
     site.guest.run("until [ -s /tmp/opener.log ]; do sleep 0.1; done")?;
+    let _own_mount: TcpStream = call_from(site, node)?;
     site.signal_client(0, "TERM")?;
     site.nodes[node].stop_driver()?;
     sleep(absence);
+    call_from(site, node)?;
     let waits: [u32; 2] = [longest_ms(site, "write")?, longest_ms(site, "open")?];
     let other: f64 = longest_gap(site)?;
     ensure!(site.server()? != node, "the file server has not moved");
@@ -169,6 +201,7 @@ fn a_mount_outlives_its_plugin_and_changes_nothing_after_its_fence() -> Result<(
     let programs: [&Path; 3] = [writer::program(), &earlier, Path::new("/usr/bin/flock")];
     with_site(ClusterOptions::default(), Kernel::Newer, &programs, |site| {
         site.cluster.create_volume(VOLUME, 64 << 20)?;
+        mount_on_servers(site)?;
         let mut pods: [Kubelet; 2] = [site.kubelet(0, VOLUME, "ext4")?, site.kubelet(1, VOLUME, "ext4")?];
         pods[0].flags = vec!["nconnect=2".to_owned()];
         pods.iter().try_for_each(start_pod)?;

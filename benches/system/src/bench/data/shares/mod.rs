@@ -92,10 +92,11 @@ fn compare(site: &Site, rounds: u32) -> Result<Report> {
     // The first writes allocate the file.
     measure(site, &mut sides[0], LOADS[0])?;
     let mut rates: [[Vec<f64>; 2]; LOADS.len()] = Default::default();
-    for _ in 0..rounds {
+    for number in 0..rounds as usize {
         for (load, rates) in LOADS.into_iter().zip(&mut rates) {
-            for (side, rates) in sides.iter_mut().zip(rates) {
-                rates.push(measure(site, side, load).context(load.0)?);
+            // The second of the two finds warmer caches.
+            for side in [number % 2, (number + 1) % 2] {
+                rates[side].push(measure(site, &mut sides[side], load).context(load.0)?);
             }
         }
     }
