@@ -170,6 +170,8 @@ fn class_of(name: &str, is_on_real_node: bool) -> &'static str {
     };
     match CLASSES.iter().filter(can_mount).find(is_for).unwrap_or(&CLASSES[0]).0 {
         "cairn-suite-growing" if is_on_real_node => "cairn-suite-growing-shared",
+        // Only classes that bind late have a capacity.
+        class @ "cairn-suite-late-local" => class,
         _ if is_on_real_node => "cairn-suite-shared",
         class => class,
     }
@@ -291,7 +293,7 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
     let [pods, gnu] = images::write_suite(&target_dir(), &suites.join("agnhost"))?;
     let (mut images, mut values): (Vec<PathBuf>, Vec<&str>) = (vec![archive, pods, gnu], VALUES.into());
     if options.real_node {
-        return real_node::start(dir, images);
+        return real_node::start(dir, images, &values);
     }
     if shared_filesystem::has_nfs_client() {
         images.push(shared_filesystem::image(Profile::Dev)?);

@@ -22,18 +22,19 @@ pub(super) const MIGRATIONS: [(&str, Mode); 3] = [
     ("Migration of a ReadWriteOncePod PVC [Serial]", Mode::ReadWriteOncePod),
     ("Migration of a ReadWriteMany PVC [Serial]", Mode::ReadWriteMany),
 ];
-const PATTERNS: [&str; 3] = [
+const PATTERNS: [&str; 5] = [
     "Dynamic PV (default fs)",
+    "Dynamic PV (ext4)",
+    "Dynamic PV (xfs)",
     "Dynamic PV (filesystem volmode)",
     "Dynamic Snapshot",
 ];
-/// What the names of specs say that choose another access mode, or test the scheduler.
-const UNRELATED: [&str; 5] = [
-    " rwop ",
+/// Two suites choose the access mode ReadWriteOncePod, and two specs expect the pod's mount to be of the volume's filesystem type.
+const UNRELATED: [&str; 4] = [
     "] read-write-once-pod ",
     "] seLinuxMount ",
-    "] capacity ",
-    "] volumeLimits ",
+    "(ext4)] volumes should store data",
+    "(xfs)] [Slow] volumes should store data",
 ];
 /// The suite does not wait for nodes with this taint, and puts no pod there.
 const TAINT: &str = "node-role.kubernetes.io/control-plane:NoSchedule";
@@ -46,7 +47,7 @@ pub(super) fn is_about_shares(name: &str) -> bool {
         && !UNRELATED.iter().any(|words| name.contains(words))
 }
 
-pub(super) fn start(dir: &Path, mut images: Vec<PathBuf>) -> Result<Cluster> {
+pub(super) fn start(dir: &Path, mut images: Vec<PathBuf>, values: &[&str]) -> Result<Cluster> {
     images.push(shared_filesystem::image(Profile::Release)?);
     let cluster: Cluster = begin(dir, NODES, Hardware::RealNode, images)?;
     plugin::install_built(&cluster)?;
@@ -54,7 +55,7 @@ pub(super) fn start(dir: &Path, mut images: Vec<PathBuf>) -> Result<Cluster> {
     let others: Vec<String> = Vec::from_iter((1..NODES).map(|number| format!("node{number}")));
     typed(&cluster, &format!("taint node {NODE} {TAINT}"))?;
     progress::during("helm install, until the pool is ready", |_| {
-        installation::install_on(&cluster, &others, &[shared_filesystem::ENABLED])?;
+        installation::install_on(&cluster, &others, &[values, &[shared_filesystem::ENABLED]].concat())?;
         installation::await_plugins(&cluster)
     })?;
     typed(&cluster, &format!("taint node {NODE} {TAINT}-"))?;

@@ -95,9 +95,16 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
         ),
     };
     apply(cluster, name, &mode.manifest(node, path))?;
-    let before: String = in_pod(&format!("{fill}; {look}"))?;
+    let modes = || {
+        get(
+            cluster,
+            &format!("pvc/{claim}"),
+            "{.spec.accessModes} {.spec.volumeMode}",
+        )
+    };
+    let before: String = in_pod(&format!("{fill}; {look}"))? + &modes()?;
     shell(cluster, &format!("kubectl cairn migrate {claim} --class {class}")).ok()?;
-    let after: String = in_pod(&format!("{check}; {look}"))?;
+    let after: String = in_pod(&format!("{check}; {look}"))? + &modes()?;
     ensure!(after == before, "it was {before}, and is {after}");
     let volume: String = get(cluster, &format!("pvc/{claim}"), "{.spec.volumeName}")?;
     await_fields(
@@ -118,8 +125,8 @@ pub(crate) fn prove(cluster: &Cluster, node: &str, modes: &[Mode]) -> Result<()>
     modes.iter().try_for_each(|mode| {
         let place: String = format!("/var/lib/kubelet/local-{}", mode.name());
         let make: String = match mode {
-            Mode::Raw => format!("truncate -s 64M {place}; losetup --find --show {place}"),
-            Mode::ReadWriteOncePod | Mode::ReadWriteMany => format!("mkdir {place}; echo {place}"),
+            Mode::Raw => format!("rm -f {place}; truncate -s 64M {place}; losetup --find --show {place}"),
+            Mode::ReadWriteOncePod | Mode::ReadWriteMany => format!("rm -rf {place}; mkdir {place}; echo {place}"),
         };
         let path: String = on_node(cluster, node, &make)?;
         progress::during(&format!("a PVC is migrated: {mode:?}"), |_| {
