@@ -149,6 +149,10 @@ spec:
                       minimum: 8.0
                       nullable: true
                       type: integer
+                    discard:
+                      description: Whether freed space is discarded on devices that support it. The default is true, except on loop devices.
+                      nullable: true
+                      type: boolean
                     env:
                       description: Further environment variables of the engine's container. Those that the operator sets take precedence.
                       items:

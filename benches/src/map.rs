@@ -55,7 +55,7 @@ fn limits() -> Limits {
     Limits {
         space: SpaceSettings {
             window_segments_max: Some(4),
-            free_segments_low: None,
+            ..SpaceSettings::default()
         },
         ..Limits::default()
     }

@@ -43,7 +43,8 @@ pub(super) fn after_log(spec: &EngineSpec) -> String {
         ("warning_percent", spec.warning_percent),
         ("alarm_percent", spec.alarm_percent),
     ];
-    let disks: String = lines(sizes, |mib| format!("\"{mib}MiB\"")) + &lines(percents, |number| number.to_string());
+    let mut disks: String = lines(sizes, |mib| format!("\"{mib}MiB\"")) + &lines(percents, |number| number.to_string());
+    disks.extend(spec.discard.map(|is_on| format!("discard = {is_on}\n")));
     let heading: &str = if disks.is_empty() { "" } else { "\n[disk_defaults]\n" };
     format!("{}{heading}{disks}", format.unwrap_or_default())
 }
@@ -76,7 +77,7 @@ mod tests {
         let spec: Value = json!({
             "lostAfterSeconds": 0, "balanceAfterSeconds": 1, "followAfterSeconds": 2, "binRetentionSeconds": 3, "fullWaitSeconds": 4,
             "overcommitPercent": 5, "scrubRateMiB": 0, "flattenRateMiB": 7, "bufferMiB": 8, "warningPercent": 9, "alarmPercent": 10,
-            "logFormat": "json",
+            "logFormat": "json", "discard": false,
         });
         let spec: EngineSpec = serde_json::from_value(spec).unwrap();
         let text: String = top_level(&spec) + &after_log(&spec);
@@ -85,7 +86,7 @@ mod tests {
             .lines()
             .filter_map(|line| Some(line.split_once(" = ")?.0))
             .collect();
-        assert_eq!(keys.len(), 12);
+        assert_eq!(keys.len(), 13);
         assert!(
             keys.iter().all(|key| reference.contains(&format!("\n#{key} = "))),
             "{text}"

@@ -44,6 +44,9 @@ pub(crate) struct EngineSpec {
     #[serde(default, rename = "flattenRateMiB", skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 4096))]
     pub(crate) flatten_rate_mib: Option<u32>,
+    /// Whether freed space is discarded on devices that support it. The default is true, except on loop devices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) discard: Option<bool>,
     /// MiB of I/O buffers for each disk or region. The default is 64.
     #[serde(default, rename = "bufferMiB", skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 8, max = 1024))]

@@ -55,6 +55,8 @@ pub enum Feature {
     Naa6,
     /// The stored address of an iSCSI portal follows its engine.
     PortalMoves,
+    /// Writers may use free segments that earlier releases reserve.
+    BurstPool,
 }
 
 impl Feature {
@@ -78,7 +80,7 @@ impl Feature {
             Self::RebuildLimits | Self::SalvageWithClones => 10,
             Self::Spec | Self::DeviceForwarding => 11,
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
-            Self::MountFences | Self::Naa6 | Self::PortalMoves => 12,
+            Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
         }
     }
 }

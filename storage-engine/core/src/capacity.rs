@@ -4,11 +4,16 @@ use cairn_format::entry::ENTRY_BLOCKS_MAX;
 use cairn_format::superblock::Geometry;
 
 /// Segments that take no payload of clients: for what frees space or keeps groups alive when the disk is full, for
-/// checkpoints, and for the collector. A thirty-second of the disk: the pages of all maps are at most a two-hundredth of what
-/// they name, and there may be two of each. At least four: the log, the collector and a checkpoint each begin at most one
-/// segment before the checkpoint is durable that frees what the collector has emptied, and one is the log's alone.
+/// checkpoints, and for the collector. A 128th of the disk, of which the pages of all maps take at most a two-hundredth. At
+/// least four: the log, the collector and a checkpoint each begin at most one segment before the checkpoint is durable that
+/// frees what the collector has emptied, and one is the log's alone.
 pub(crate) fn reserve_segments(geometry: &Geometry) -> usize {
-    (geometry.segment_count as usize / 32).max(RESERVE_SEGMENTS_MIN)
+    (geometry.segment_count as usize / 128).max(RESERVE_SEGMENTS_MIN)
+}
+
+/// The part of the burst pool that the capacity leaves out. With the reserve, it is a thirty-second of the disk.
+pub(crate) fn spare_segments(geometry: &Geometry) -> usize {
+    (geometry.segment_count as usize / 32).saturating_sub(reserve_segments(geometry))
 }
 
 pub(crate) const RESERVE_SEGMENTS_MIN: usize = 4;
@@ -23,7 +28,7 @@ pub(crate) fn needed_segments(geometry: &Geometry) -> usize {
 /// Blocks of payload that a disk takes at most: of what is beyond the reserve, and beyond the segments that are being written, a
 /// sixteenth is left to be garbage. Collection would have to write more than sixteen blocks for each one that it gains.
 pub(crate) fn capacity_blocks(geometry: &Geometry) -> u64 {
-    let kept = needed_segments(geometry) + HEADS;
+    let kept = needed_segments(geometry) + spare_segments(geometry) + HEADS;
     let segments = (geometry.segment_count as usize).saturating_sub(kept);
     let blocks = segments as u64 * (geometry.segment_blocks() - 1);
     blocks - blocks / 16
@@ -54,4 +59,4 @@ pub(crate) const RECORD_BLOCKS_MAX: u64 = ENTRY_BLOCKS_MAX as u64 + 1;
 
 /// Segments that hold no payload, or cannot be collected, at any time: two of the log, one of moved blocks, and two of checkpoints,
 /// the last one's and the next one's.
-const HEADS: usize = 5;
+pub(crate) const HEADS: usize = 5;

@@ -6,7 +6,7 @@ use cairn_api::ids::{ClusterId, DiskId, NodeId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::superblock::Geometry;
 
-use crate::capacity::needed_segments;
+use crate::capacity::{needed_segments, spare_segments};
 
 /// A core's identity, place and bounds.
 #[derive(Clone, Debug)]
@@ -124,13 +124,17 @@ pub struct SpaceSettings {
     pub window_segments_max: Option<u32>,
     /// Segments that are kept free: with fewer, collection begins.
     pub free_segments_low: Option<u32>,
+    /// The address zones into which collection sorts what it moves, as far as segments are long enough for them.
+    pub zones: Option<u32>,
+    /// Whether freed segments are discarded on the device ([`crate::event::Effect::Discard`]).
+    pub discards: bool,
 }
 
 impl SpaceSettings {
-    /// Beyond what writers must find free: a sixteenth of a small disk, at least 2 segments, and a hundredth of a large one. What is
-    /// kept free cannot hold garbage, and so makes collection move more.
+    /// Beyond what writers must find free, the burst pool: the spare segments, and a sixteenth of a small disk, at least 2 segments, or
+    /// a hundredth of a large one. What is kept free cannot hold garbage, and so makes collection move more.
     pub fn free_segments_low(&self, geometry: &Geometry) -> usize {
-        let needed = needed_segments(geometry);
+        let needed = needed_segments(geometry) + spare_segments(geometry);
         let set = self.free_segments_low.map(|set| set as usize);
         let count: usize = geometry.segment_count as usize;
         set.unwrap_or(needed + (count / 16).clamp(2, 256).max(count / 100))

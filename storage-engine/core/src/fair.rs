@@ -152,6 +152,18 @@ impl<T> FairQueue<T> {
         lane.items.front().map(|next| &next.item)
     }
 
+    /// Serves the next item of one of these groups out of turn. Returns whether any has one that waits for its turn.
+    pub(crate) fn promote(&mut self, groups: &[GroupId]) -> bool {
+        let Some(place) = self.turns.iter().position(|group| groups.contains(group)) else {
+            return false;
+        };
+        self.is_granted &= place > 0;
+        if let Some(group) = self.turns.remove(place) {
+            self.ahead.push_front(group);
+        }
+        true
+    }
+
     /// Takes the item that [`Self::peek`] shows.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let next = self.next()?;

@@ -676,7 +676,7 @@ impl Running {
                 .report(Report::DiskFailed(format!("a durable write failed: {fault}")));
             return;
         }
-        if self.context.healed(io) || self.anchors.written(io) {
+        if self.context.healed(io) || self.anchors.written(io) || self.context.end_discard(io) {
             return;
         }
         let mut replicas = Replicas {
@@ -896,6 +896,7 @@ impl Running {
                 .step(&mut self.context, &mut replicas, self.lost.is_empty());
             self.collector.step(&mut self.context, &mut self.groups);
             self.context.release_dead(|blocks| self.collector.forget_blocks(blocks));
+            self.context.discard_freed();
             self.scrub.step(&mut self.context, &self.groups, self.lost.len());
             self.verifier.step(&mut self.context, &self.groups);
             self.lost_review.step(&mut self.context, &self.groups);
@@ -914,8 +915,7 @@ impl Running {
         }
         let since = *self.queued_since.get_or_insert(self.context.now);
         let mut writes: Vec<LogWrite> = Vec::new();
-        let DiskContext { log, io, .. } = &mut self.context;
-        log.compose(&mut || io.next(), &mut writes);
+        self.collector.compose_log(&mut self.context, &mut writes);
         let is_any_composed = !writes.is_empty();
         for write in writes {
             for (number, last) in &write.records {

@@ -215,6 +215,12 @@ mutations! {
     RemovalNotListed, "removal-not-listed":
         "An incremental checkpoint does not say that a leaf is gone.";
         caught by "recounting the checkpoint, or a start that finds the leaf again".
+    OpenHeadFreed, "open-head-freed":
+        "A checkpoint spares only the cold segment that was written last, and frees another head's that has no live block yet.";
+        caught by "recounting the checkpoint, or comparing every mapped block on the media with its checksum".
+    ReusedUnderDiscard, "reused-under-discard":
+        "A segment is reused before its discard has ended.";
+        caught by "a write to a place that is being discarded".
     MissingTakenForHole, "missing-taken-for-hole":
         "A look at a map does not notice that leaves are evicted.";
         caught by "the history: a read of zeros where something was written".

@@ -192,7 +192,7 @@ impl State {
             Command::SwapMember { group, promote, remove } => self.swap_member(id, group, promote, remove),
             Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
-            Command::Repair(..) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
+            Command::Repair(..) | Command::SetIscsiVolumes(_) | Command::KeepSpareSegments(_) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);

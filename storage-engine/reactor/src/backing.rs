@@ -62,16 +62,55 @@ pub fn is_being_written(path: &Path) -> bool {
     is_refused && nix::errno::Errno::last() == nix::errno::Errno::EAGAIN
 }
 
+/// What a discard would do on a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiscardSupport {
+    /// It is a file, or a device without discards.
+    None,
+    /// It would punch a hole in the file behind a loop device, whose space may have been allocated on purpose.
+    PunchesHoles,
+    /// The device takes it.
+    Native,
+}
+
+/// Asks the kernel.
+pub fn discard_support(path: &Path) -> DiscardSupport {
+    let device: Option<Metadata> = fs::metadata(path)
+        .ok()
+        .filter(|found| found.file_type().is_block_device());
+    device
+        .and_then(|device| sysfs_directory(&device))
+        .map_or(DiscardSupport::None, |directory| discards_of(&directory))
+}
+
+fn sysfs_directory(device: &Metadata) -> Option<PathBuf> {
+    let (major, minor) = (libc::major(device.rdev()), libc::minor(device.rdev()));
+    PathBuf::from(format!("/sys/dev/block/{major}:{minor}"))
+        .canonicalize()
+        .ok()
+}
+
+fn discards_of(directory: &Path) -> DiscardSupport {
+    if let Some(whole) = directory.parent().filter(|_| directory.join("partition").exists()) {
+        return discards_of(whole);
+    }
+    let bytes_max: String = fs::read_to_string(directory.join("queue/discard_max_bytes")).unwrap_or_default();
+    if bytes_max.trim().parse::<u64>().unwrap_or(0) == 0 {
+        return DiscardSupport::None;
+    }
+    let below = fs::read_dir(directory.join("slaves")).into_iter().flatten().flatten();
+    let mut below = below.filter_map(|device| device.path().canonicalize().ok());
+    if directory.join("loop").exists() || below.any(|device| discards_of(&device) == DiscardSupport::PunchesHoles) {
+        return DiscardSupport::PunchesHoles;
+    }
+    DiscardSupport::Native
+}
+
 /// Why writes to a formatted disk may need space from what it lies on, if that is known: "a file on ZFS, with copy-on-write".
 pub fn needs_space(path: &Path) -> Option<String> {
     let metadata: Metadata = fs::metadata(path).ok()?;
     if metadata.file_type().is_block_device() {
-        let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
-        return of_device(
-            &PathBuf::from(format!("/sys/dev/block/{major}:{minor}"))
-                .canonicalize()
-                .ok()?,
-        );
+        return of_device(&sysfs_directory(&metadata)?);
     }
     let file: File = File::open(path).ok()?;
     let filesystem: u32 = filesystem_of(&file)?;

@@ -19,6 +19,8 @@ pub struct Counters {
     pub disk_bytes_read: AtomicU64,
     /// Reads finished.
     pub disk_reads: AtomicU64,
+    /// Bytes that the device was told it need not keep.
+    pub disk_bytes_discarded: AtomicU64,
     /// Bytes copied because a buffer was not aligned as the disk needs; 0 when all is well.
     pub disk_bytes_bounced: AtomicU64,
     /// Bytes of buffers that the core filled itself: what went through the ciphers of volumes, either way.

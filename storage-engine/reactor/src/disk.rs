@@ -364,6 +364,10 @@ impl Disk {
         Ok(())
     }
 
+    pub(crate) const fn file(&self) -> &File {
+        &self.file
+    }
+
     /// The open file, with its lock.
     pub(crate) fn into_file(self) -> File {
         self.file

@@ -10,6 +10,7 @@ mod buffers;
 mod context;
 mod counters;
 mod decryptors;
+mod discards;
 pub mod disk;
 mod disk_io;
 mod disk_lock;

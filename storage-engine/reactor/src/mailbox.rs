@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_api::block::{BlockError, BlockReply, FrontendSession, Tag};
 use cairn_api::ids::{DiskId, GroupId};
-use cairn_core::event::{Command, CommandError, CommandReply, DeviceId};
+use cairn_core::event::{Command, CommandError, CommandReply, DeviceId, IoId};
 use rustls::ServerConnection;
 
 use crate::error::HandleError;
@@ -45,13 +45,15 @@ pub(crate) enum Request {
         tag: Tag,
         result: Result<BlockReply, BlockError>,
     },
+    /// The device is done with a discard.
+    Discarded(IoId),
     Stop,
 }
 
 impl Request {
     /// Whether it is taken by a full mailbox, too: of these there are no more than the thread itself has asked for.
     const fn is_owed(&self) -> bool {
-        matches!(self, Self::Stop | Self::Decrypted { .. })
+        matches!(self, Self::Stop | Self::Decrypted { .. } | Self::Discarded(_))
     }
 }
 

@@ -25,6 +25,7 @@ use crate::buffers::BufferPool;
 use crate::context::{Context, Tag, clock};
 use crate::counters::Counters;
 use crate::decryptors::Decryptors;
+use crate::discards::Discards;
 use crate::disk::Disk;
 use crate::disk_io::DiskIo;
 use crate::error::Failure;
@@ -59,6 +60,7 @@ pub(crate) struct Turner<'a, M> {
     machine: M,
     observer: &'a mut Observer,
     disk: DiskIo,
+    discards: Discards,
     links: Links,
     inbounds: Inbounds,
     streams: Streams,
@@ -99,12 +101,15 @@ impl<'a, M: Machine> Turner<'a, M> {
         };
         let wake_event = waker.descriptor().map_err(|error| Failure::Ring(error.to_string()))?;
         machine.use_memory(Arc::new(pool.clone()));
+        let discards: Discards = Discards::new(&disk, Arc::clone(&mailbox), Arc::clone(&counters))
+            .map_err(|error| Failure::Disk(error.to_string()))?;
         let mut context = Context::new(ring, pool, counters);
         let disk = DiskIo::new(disk, &mut context)?;
         Ok(Self {
             machine,
             observer,
             disk,
+            discards,
             links: Links::new(identity),
             inbounds: Inbounds::default(),
             streams: Streams::new(),
@@ -235,6 +240,11 @@ impl<'a, M: Machine> Turner<'a, M> {
         match effect {
             Effect::Send { to, message } => self.links.send(&mut self.context, to, message),
             Effect::Write { io, offset, buffers } => self.disk.write(&mut self.context, io, offset, buffers),
+            Effect::Discard { io, offset, length } => {
+                if !self.discards.discard(io, offset, length) {
+                    self.context.events.push(Event::Written { io, result: Ok(()) });
+                }
+            }
             Effect::Read { io, offset, length } => self.disk.read(&mut self.context, io, offset, length),
             Effect::DeviceReply { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
             Effect::Decrypt { device, tag, read } => {
@@ -315,6 +325,7 @@ impl<'a, M: Machine> Turner<'a, M> {
                     self.streams.close_group(&mut self.context, group, keeps_snapshots);
                 }
                 Request::Decrypted { device, tag, result } => self.streams.reply(&self.context, device, tag, result),
+                Request::Discarded(io) => self.context.events.push(Event::Written { io, result: Ok(()) }),
                 Request::Stop => {
                     self.streams.start_draining(&mut self.context);
                     self.stop_at.get_or_insert(self.context.now.after(DRAIN_TIME_MAX));

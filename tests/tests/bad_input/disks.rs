@@ -137,13 +137,13 @@ fn a_truncated_disk_is_named_and_serves_again_when_whole() -> Result<()> {
 }
 
 /// A loop device over a file: what the file has lost at its end cannot be read until it is written.
-struct Loop {
-    device: PathBuf,
+pub(crate) struct Loop {
+    pub(crate) device: PathBuf,
     file: PathBuf,
 }
 
 impl Loop {
-    fn over(file: &Path) -> Result<Self> {
+    pub(crate) fn over(file: &Path) -> Result<Self> {
         let ran = Tool::new(system("losetup"))
             .args(["--find", "--show", "--direct-io=on", "--partscan"])
             .arg(file)

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod damage;
+mod discards;
 mod disks;
 mod enrol;
 mod export;

@@ -6,7 +6,7 @@ use super::DiskContext;
 pub(crate) struct CheckpointNeeds {
     is_requested: bool,
     damaged_frame: Option<u64>,
-    cold_segment: Option<u32>,
+    cold_segments: Vec<u32>,
 }
 
 impl CheckpointNeeds {
@@ -38,13 +38,13 @@ impl CheckpointNeeds {
         self.damaged_frame.take_if(is_gone).is_some()
     }
 
-    /// The cold segment that garbage collection is filling.
-    pub(crate) const fn cold_segment(&self) -> Option<u32> {
-        self.cold_segment
+    /// The cold segments that garbage collection is filling. They must not be freed, although they may have no live block yet.
+    pub(crate) fn cold_segments(&self) -> &[u32] {
+        &self.cold_segments
     }
 
-    pub(crate) const fn set_cold_segment(&mut self, segment: Option<u32>) {
-        self.cold_segment = segment;
+    pub(crate) fn set_cold_segments(&mut self, segments: Vec<u32>) {
+        self.cold_segments = segments;
     }
 }
 

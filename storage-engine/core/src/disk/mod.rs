@@ -49,6 +49,7 @@ use crate::disk::reading::Reading;
 use crate::disk::repair::Repairs;
 use crate::disk::repair::lost::LostList;
 use crate::disk::space::checkpointed::CheckpointChunks;
+use crate::disk::space::device_discards::DeviceDiscards;
 use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::ledger::Ledger;
 use crate::disk::space::retired::RetiredMaps;
@@ -269,6 +270,7 @@ pub(crate) struct DiskContext {
     pub(crate) checkpoint_needs: CheckpointNeeds,
     pub(crate) checkpointed: CheckpointChunks,
     pub(crate) defrag: DefragTracker,
+    pub(crate) discards: DeviceDiscards,
 
     // The volumes' maps.
     pub(crate) pager: Pager,
@@ -315,6 +317,7 @@ impl DiskContext {
             retired: RetiredMaps::default(),
             checkpointed: CheckpointChunks::default(),
             defrag: DefragTracker::default(),
+            discards: DeviceDiscards::default(),
             links: Links::default(),
             grants: links::grants::Grants::default(),
             beats: beats::Beats::default(),
@@ -354,13 +357,16 @@ impl DiskContext {
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
         for segment in self.segments.quiet_dead(oldest) {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
-            if self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || !self.clear_if_suspect(segment) {
+            let is_used: bool =
+                self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || self.is_discarding(segment);
+            if is_used || !self.clear_if_suspect(segment) {
                 continue;
             }
             let freed: SegmentEpoch = self.segments.free(segment);
             self.repairs.forget_blocks(&blocks);
             released(&blocks);
             self.log.release(freed);
+            self.note_freed(segment);
         }
     }
 

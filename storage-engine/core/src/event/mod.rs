@@ -263,6 +263,9 @@ pub enum Command {
     /// The volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Replies at once, and holds until the core
     /// ends.
     SetIscsiVolumes(BTreeSet<GroupId>),
+    /// Whether to keep as much free as earlier releases reserve, so that one could take writes on this disk at once. Replies at once, and
+    /// holds until the core ends.
+    KeepSpareSegments(bool),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
     /// The device has so many bytes now. Replies once both superblocks say so; the space is free a checkpoint later.
@@ -609,6 +612,17 @@ pub enum Effect {
         offset: u64,
         /// What to write.
         buffers: Vec<Bytes>,
+    },
+    /// Tell the device that it need not keep these bytes, which may read as anything afterwards. Only with
+    /// [`SpaceSettings::discards`](crate::config::SpaceSettings::discards). It ends with [`Event::Written`] once the device is done with it,
+    /// and that is `Ok` even if the device has refused.
+    Discard {
+        /// Its name.
+        io: IoId,
+        /// Bytes from the start of the disk.
+        offset: u64,
+        /// Bytes, in whole blocks.
+        length: u64,
     },
     /// Read.
     Read {

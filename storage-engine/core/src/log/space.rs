@@ -92,6 +92,20 @@ impl FreeSegments {
         self.epochs.keys().copied()
     }
 
+    /// Whether this segment would be the next to be taken, if it were one of them.
+    pub(super) fn would_be_next(&self, segment: u32) -> bool {
+        let first: u32 = self.last_taken.map_or(0, |last| last + 1);
+        let rank = |segment: u32| (segment < first, segment);
+        self.in_order().next().is_none_or(|next| rank(segment) < rank(next))
+    }
+
+    /// Those that have been written before.
+    pub(super) fn used(&self) -> impl Iterator<Item = u32> + '_ {
+        self.epochs
+            .iter()
+            .filter_map(|(segment, epoch)| (*epoch > 1).then_some(*segment))
+    }
+
     /// Takes the segment that would come last, for what is not part of the log: so the order of the others stays.
     pub(super) fn take_last(&mut self) -> Option<SegmentEpoch> {
         let segment = self.in_order().next_back()?;
@@ -117,6 +131,8 @@ mod tests {
         let epochs = [0, 1, 3, 5].into_iter().map(|segment| (segment, 1)).collect();
         let mut free = FreeSegments::new(epochs, Some(2));
         let order: Vec<u32> = free.in_order().collect();
+        assert_eq!([2, 4].map(|segment| free.would_be_next(segment)), [false; 2]);
+        assert!(FreeSegments::new([(0, 1)].into(), Some(2)).would_be_next(4));
         let taken: Vec<u32> = std::iter::from_fn(|| free.take()).map(|taken| taken.segment).collect();
         assert_eq!(taken, [3, 5, 0, 1]);
         assert_eq!(order, taken);

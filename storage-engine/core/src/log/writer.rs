@@ -102,6 +102,9 @@ pub struct LogWriter {
     /// In order. What recovery found is not here: the frame that opens the log vouches for all of it.
     unvouched: VecDeque<Unvouched>,
     wants_frame: bool,
+    /// So many more frames may have payload, except for that of the `exempt` groups.
+    payload_frames: usize,
+    exempt: Vec<GroupId>,
     is_open: bool,
     seeded: Seeded,
 }
@@ -148,6 +151,8 @@ impl LogWriter {
             in_flight: VecDeque::new(),
             unvouched: VecDeque::new(),
             wants_frame: true,
+            payload_frames: usize::MAX,
+            exempt: Vec::new(),
             is_open: false,
             seeded: Seeded::default(),
         }
@@ -234,11 +239,31 @@ impl LogWriter {
     /// Composes frames as far as the window and the disk's space allow.
     pub fn compose(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogWrite>) {
         while self.has_queued() && self.in_flight.len() < self.settings.frames_in_flight_max {
+            if self.holds_payload() && !self.put_exempt_first() {
+                return;
+            }
             let Some(write) = self.compose_frame(io_ids) else {
                 return;
             };
             out.push(write);
         }
+    }
+
+    /// From now on only so many frames get payload, except that of these groups. Records without any go on, unless they are behind a
+    /// held one of their own group.
+    pub(crate) fn limit_payload(&mut self, frames: usize, exempt: &[GroupId]) {
+        self.payload_frames = frames;
+        exempt.clone_into(&mut self.exempt);
+    }
+
+    /// Returns whether the next record may go although payload is held.
+    fn put_exempt_first(&mut self) -> bool {
+        let may_go = |next: &Queued| next.payload.is_empty() || self.exempt.contains(&next.group());
+        self.queue.peek().is_some_and(may_go) || self.queue.promote(&self.exempt)
+    }
+
+    const fn holds_payload(&self) -> bool {
+        self.payload_frames == 0 && !self.wants_frame
     }
 
     /// A write has ended well. Gives, if more is durable than before, of each group with a record in that the last one: all
@@ -455,6 +480,16 @@ impl LogWriter {
         self.free.numbers()
     }
 
+    /// Whether the log would go on in this segment, if it were free.
+    pub(crate) fn would_take_next(&self, segment: u32) -> bool {
+        self.free.would_be_next(segment)
+    }
+
+    /// Those of them that have been written before.
+    pub(crate) fn used_free_segments(&self) -> impl Iterator<Item = u32> + '_ {
+        self.free.used()
+    }
+
     /// Bytes from `offset` to the end of its segment: what a read of a frame's header must not pass.
     pub fn bytes_to_segment_end(&self, offset: u64) -> u32 {
         self.geometry.segment_of(offset).map_or(0, |segment| {
@@ -463,7 +498,7 @@ impl LogWriter {
     }
 
     /// Blocks left in the open segment.
-    fn room_blocks(&self) -> u64 {
+    pub(crate) fn room_blocks(&self) -> u64 {
         self.open.map_or(0, |open| {
             (self.geometry.segment_end(open.segment) - open.cursor) / BLOCK_BYTES
         })
@@ -565,10 +600,12 @@ impl LogWriter {
 
     /// Takes what fits into one frame from the queue, at least its first record if there is one.
     fn take_batch(&mut self) -> Vec<Queued> {
-        let room = self.room_blocks();
+        let (room, holds_payload): (u64, bool) = (self.room_blocks(), self.holds_payload());
         let (mut records_bytes, mut payload_blocks, mut pieces) = (0, 0_u32, 0);
         let mut batch: Vec<Queued> = Vec::new();
-        while let Some(queued) = self.queue.peek() {
+        while (!holds_payload || self.put_exempt_first())
+            && let Some(queued) = self.queue.peek()
+        {
             let bytes = records_bytes + queued.record.encoded_len();
             let blocks = payload_blocks + queued.payload_blocks();
             let header_blocks = header_blocks_for(bytes);
@@ -588,6 +625,7 @@ impl LogWriter {
             !batch.is_empty() || self.queue.is_empty(),
             "a segment has room for any record"
         );
+        self.payload_frames = self.payload_frames.saturating_sub(usize::from(payload_blocks > 0));
         for queued in &batch {
             self.queued_bytes -= queued.bytes();
             self.queued_blocks -= u64::from(queued.payload_blocks()) + 1;

@@ -238,6 +238,10 @@ impl Running {
                 self.context.directives.set_iscsi_volumes(groups);
                 CommandReply::Done
             }
+            Command::KeepSpareSegments(keeps) => {
+                self.context.ledger.keep_spare(*keeps);
+                CommandReply::Done
+            }
             Command::Space => CommandReply::Space(self.context.space_status()),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),
             Command::Scrub(request) => {

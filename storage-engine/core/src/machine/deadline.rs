@@ -29,6 +29,8 @@ impl Running {
             self.flattener.next_deadline(),
             self.reverter.next_deadline(),
             self.collector.next_deadline(),
+            self.collector.log_deadline(),
+            self.context.discards.next_deadline(),
             self.context.catch_up.next_deadline(),
             self.context.throttle.next_deadline(),
             self.context.background_deadline(),

@@ -29,7 +29,7 @@
 //! A checkpoint starts on request, when the log is too long (`disk::space::window`), when too many leaves have changed, or to free space.
 //! Under random writes it rewrites nearly all pages of small maps, however little the log has grown. So one that is meant to free space is deferred
 //! until it frees more segments than writers have left. That is at least half of what garbage collection keeps free, and less as
-//! writers come closer to stalling.
+//! writers come closer to stalling. Where freed segments are discarded, a deletion or a large trim causes one, too.
 //!
 //! Blocks that are still in the log cannot be defragmented ([`crate::maintenance::collect`]), and those of a volume that is only read
 //! would stay there forever. So they also trigger a checkpoint, but rarely. The log first moves to a new segment, and everything before
@@ -84,6 +84,9 @@ const PAUSE_SEGMENTS: u64 = 1;
 const ORDER_PAUSE: Duration = Duration::from_secs(60);
 /// How long after the last checkpoint a blocked write causes another, although that is not known to free anything.
 const INDEX_PAUSE: Duration = Duration::from_secs(1);
+/// How long after the last checkpoint there is another only to have empty segments discarded, and their least part of the disk, as a divisor.
+const DISCARD_PAUSE: Duration = Duration::from_secs(10);
+const DISCARD_PART: usize = 128;
 
 /// The checkpoints of one disk.
 pub(crate) struct Checkpoints {
@@ -97,6 +100,7 @@ pub(crate) struct Checkpoints {
     held_at: u64,
     is_wanted: bool,
     next_for_index: Timestamp,
+    next_for_discards: Timestamp,
     /// Not before then is there another to put volumes in order.
     next_for_order: Timestamp,
     /// The next one to put volumes in order waits until so many segments were begun.
@@ -125,6 +129,7 @@ impl Checkpoints {
             held_at: 0,
             is_wanted,
             next_for_index: Timestamp::from_nanos(0),
+            next_for_discards: Timestamp::from_nanos(0),
             next_for_order: Timestamp::from_nanos(0),
             order_waits_for: None,
         }
@@ -179,11 +184,18 @@ impl Checkpoints {
         {
             return true;
         }
+        if context.config.limits.space.discards
+            && context.now >= self.next_for_discards
+            && context.dying_segments() - context.segments.dead_count()
+                > context.segments.count() as usize / DISCARD_PART
+        {
+            return true;
+        }
         let free = context.log.free_segments_count();
         if free > context.ledger.low() {
             return false;
         }
-        let beyond = free.saturating_sub(context.ledger.needed());
+        let beyond = free.saturating_sub(context.ledger.pool_end());
         if context.segments.without_life_count() > beyond && self.lifeless(context).len() > beyond {
             return true;
         }
@@ -253,6 +265,7 @@ impl Checkpoints {
             begins,
             listing,
             mirrors: is_repair
+                || context.config.limits.space.discards
                 || listing != Listing::InTable
                 || index.sweep.directory.is_some()
                 || !catching_up.is_empty(),
@@ -296,9 +309,9 @@ impl Checkpoints {
     /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
     /// checkpoint before.
     fn lifeless(&self, context: &DiskContext) -> Vec<u32> {
-        let cold = context.checkpoint_needs.cold_segment();
+        let cold: &[u32] = context.checkpoint_needs.cold_segments();
         let lifeless = context.segments.without_life().into_iter();
-        lifeless.filter(|segment| Some(*segment) != cold).collect()
+        lifeless.filter(|segment| !cold.contains(segment)).collect()
     }
 
     /// A write has ended well. Says whether it was one of a checkpoint.
@@ -322,6 +335,7 @@ impl Checkpoints {
             .checkpointed
             .set(self.generation, &under.chunks, under.table.directory.as_ref(), origin);
         self.next_for_index = context.now.after(INDEX_PAUSE);
+        self.next_for_discards = context.now.after(DISCARD_PAUSE);
         let cut = context.log.begin_at(under.plan.begins);
         let sequence = context.log.next_sequence();
         context.segments.cut_off(&cut, sequence);

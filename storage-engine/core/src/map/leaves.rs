@@ -122,6 +122,10 @@ impl Leaves {
         self.kept.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.kept.len()
+    }
+
     pub(super) fn has(&self, number: u64) -> bool {
         self.kept.contains_key(&number)
     }

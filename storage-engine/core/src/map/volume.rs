@@ -321,6 +321,11 @@ impl BlockMap {
         self.head.counts.total()
     }
 
+    /// The numbers of the head's leaves from this one on, here or evicted, and how many it has in all.
+    pub(crate) fn head_leaves_from(&self, number: u64) -> (impl Iterator<Item = u64>, usize) {
+        (self.head.leaves.numbers(number..u64::MAX), self.head.leaves.len())
+    }
+
     /// Every leaf that is in memory.
     pub fn leaves(&self) -> impl Iterator<Item = (LeafId, &Leaf)> {
         self.layers().flat_map(|(owner, layer)| {

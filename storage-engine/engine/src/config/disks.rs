@@ -28,6 +28,7 @@ pub struct DiskDefaults {
     memory: ByteSize,
     scrub_rate: ByteSize,
     flatten_rate: ByteSize,
+    discard: Option<bool>,
     thresholds: Thresholds,
 }
 
@@ -37,6 +38,7 @@ impl Default for DiskDefaults {
             memory: ByteSize(64 << 20),
             scrub_rate: ByteSize(8 << 20),
             flatten_rate: ByteSize(32 << 20),
+            discard: None,
             thresholds: Thresholds { warning: 80, alarm: 90 },
         }
     }
@@ -66,6 +68,7 @@ impl DiskDefaults {
                 "to scrub the disk only on demand",
             )?,
             flatten_rate: rate_or("flatten_rate", &file.flatten_rate, self.flatten_rate, "for no limit")?,
+            discard: file.discard.or(self.discard),
             thresholds: Thresholds { warning, alarm },
         })
     }
@@ -78,6 +81,7 @@ impl DiskDefaults {
             memory: self.memory,
             scrub_rate: self.scrub_rate,
             flatten_rate: self.flatten_rate,
+            discard: self.discard,
             map_memory: None,
             thresholds: self.thresholds,
         }
@@ -136,6 +140,7 @@ fn disk(file: FileDisk, defaults: DiskDefaults) -> Result<DiskConfig, ConfigErro
         memory: file.memory,
         scrub_rate: file.scrub_rate,
         flatten_rate: file.flatten_rate,
+        discard: file.discard,
         warning_percent: file.warning_percent,
         alarm_percent: file.alarm_percent,
     };

@@ -226,6 +226,8 @@ pub struct FileDisk {
     pub scrub_rate: Option<String>,
     /// How fast clones copy what they still read from their sources, a second; `32MiB` if absent, `0` for as fast as they can.
     pub flatten_rate: Option<String>,
+    /// Whether freed space is discarded, if the device can; if absent, on all but loop devices.
+    pub discard: Option<bool>,
     /// How much memory the maps of all volumes on it take; a share of `memory_budget` if absent, `0` for as much as they need.
     pub map_memory: Option<String>,
     /// From which part of its capacity on it is said to be filling up, in percent; 80 if absent.
@@ -244,6 +246,8 @@ pub struct FileDiskDefaults {
     pub scrub_rate: Option<String>,
     /// The rate at which clones are flattened.
     pub flatten_rate: Option<String>,
+    /// Whether freed space is discarded.
+    pub discard: Option<bool>,
     /// From when on a disk is filling up.
     pub warning_percent: Option<u8>,
     /// From when on it is nearly full.

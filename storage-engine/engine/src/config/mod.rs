@@ -187,6 +187,8 @@ pub struct DiskConfig {
     pub scrub_rate: ByteSize,
     /// How fast clones that are led on it copy what they still read from their sources, a second; 0 for as fast as they can.
     pub flatten_rate: ByteSize,
+    /// Whether freed space is discarded, if the device can; none for all but loop devices.
+    pub discard: Option<bool>,
     /// How much memory the maps of all volumes on it take; 0 for as much as they need, and none for a share of the engine's.
     pub map_memory: Option<ByteSize>,
     /// When to tell that it is filling up.

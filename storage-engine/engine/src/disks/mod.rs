@@ -79,6 +79,8 @@ pub type CommandCallback = Box<dyn FnOnce(CommandResult) + Send>;
 pub struct DiskStats {
     /// Bytes written to the disk, headers included.
     pub written_bytes: u64,
+    /// Bytes that the device was told it need not keep.
+    pub discarded_bytes: u64,
     /// Bytes that were copied first, because they were not aligned as the disk needs.
     pub bounced_bytes: u64,
     /// Bytes read from the disk.

@@ -14,9 +14,10 @@ use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::Core;
-use cairn_core::config::{CoreConfig, Limits, ScrubSettings, Timing};
+use cairn_core::config::{CoreConfig, Limits, ScrubSettings, SpaceSettings, Timing};
 use cairn_core::event::{Command, Report, SpaceStatus};
 use cairn_format::superblock::Superblock;
+use cairn_reactor::backing::{self, DiscardSupport};
 use cairn_reactor::disk::{self, Disk, FormatOptions, Owner};
 use cairn_reactor::nvme::{self, HealthLog};
 use cairn_reactor::{Config, Counters, Dialling, HandleError, LinkCounters, LinkTls, Opening, Reactor, ReactorHandle};
@@ -163,6 +164,11 @@ impl DiskBackend for Reactors {
         let disk: Disk = disk.map_err(refuse)?;
         let geometry = disk.superblock().geometry;
         let space = Arc::new(SpaceWatch::new(label.disk, config.thresholds));
+        let discards: bool = match backing::discard_support(&config.path) {
+            DiscardSupport::None => false,
+            DiscardSupport::PunchesHoles => config.discard.unwrap_or(false),
+            DiscardSupport::Native => config.discard.unwrap_or(true),
+        };
         let mut core = Core::new(CoreConfig {
             cluster: label.cluster,
             node: label.node,
@@ -177,6 +183,10 @@ impl DiskBackend for Reactors {
                     ..ScrubSettings::default()
                 },
                 flatten_rate: config.flatten_rate.0,
+                space: SpaceSettings {
+                    discards,
+                    ..SpaceSettings::default()
+                },
                 map_bytes_max,
                 full_wait: self.full_wait,
                 // A quarter of the buffers, of which the heap has as many again. State transfers and small writes may add to it.
@@ -296,6 +306,7 @@ impl DiskThread for ReactorThread {
         let (space, fullness) = self.space.last();
         DiskStats {
             written_bytes: read(&counters.disk_bytes_written),
+            discarded_bytes: read(&counters.disk_bytes_discarded),
             bounced_bytes: read(&counters.disk_bytes_bounced),
             read_bytes: read(&counters.disk_bytes_read),
             accepted_bytes: read(&counters.stream_bytes_received),

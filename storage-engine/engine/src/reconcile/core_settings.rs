@@ -1,4 +1,5 @@
-//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, and which volumes are exported.
+//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, and
+//! whether an upgrade may still be rolled back.
 //!
 //! A core keeps these in memory only, so a disk's new thread is told again.
 
@@ -6,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey};
 use cairn_core::event::{Command, RebuildLimit};
 
 use super::watch::Task;
 use crate::disks::{DiskThread, ask};
+use crate::peers::feature_gates;
 use crate::state::Engine;
 
 /// How long a core may take for a command.
@@ -36,6 +39,7 @@ impl Task for CoreSettings {
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
+            Command::KeepSpareSegments(!feature_gates::are_known(engine, &view, Feature::BurstPool)),
         ];
         if commands != self.commands {
             (self.commands, self.told) = (commands, BTreeMap::new());

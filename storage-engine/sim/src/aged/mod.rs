@@ -86,6 +86,13 @@ impl World {
             &mut rng,
             &[(32, 2), (48, 2), (64, 2), (32, 4), (32, 4), (64, 4), (32, 8), (160, 2)],
         );
+        let mut more: Rng = Rng::new(seed ^ 0x20E5_0000);
+        // From this size on, the burst pool has as many spare segments as the reserve.
+        let segments: u64 = if segments == 160 && more.chance(30) {
+            256
+        } else {
+            segments
+        };
         let mut setup: Setup = Setup {
             nodes: NODES,
             disk_bytes: (segments * segment_mib) << 20,
@@ -95,6 +102,8 @@ impl World {
         setup.limits.scrub.bytes_per_s = 0;
         setup.limits.log_kept_max = choose(&mut rng, &[100, 65_536]);
         setup.limits.map_bytes_max = choose(&mut rng, &[0, setup.disk_bytes / 4096, setup.disk_bytes / 1024]);
+        setup.limits.space.zones = choose(&mut more, &[None, None, Some(4), Some(32)]);
+        setup.limits.space.discards = more.chance(30);
         let mut cluster: Cluster = Cluster::new(setup);
         cluster.trace.is_printing = is_printing;
         cluster.await_recovery();

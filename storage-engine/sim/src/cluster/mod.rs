@@ -45,6 +45,8 @@ pub use export::checksums_of;
 pub const MICROSECOND: u64 = 1_000;
 pub const MILLISECOND: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000_000_000;
+/// Most discards take far less.
+const DISCARD_TIME_MAX: u64 = 500 * MILLISECOND;
 
 /// How soon a stalled operation ends after its disk has healed.
 const STALL_CHECK: u64 = 100 * MILLISECOND;
@@ -477,6 +479,11 @@ impl Cluster {
                     .write_latency
                     .map_or(self.nodes[number].slowdown, |_| 1);
                 let latency = self.rng.between(from, to) * slowdown + self.transfer(number, offset, bytes, true);
+                self.plan(self.now + latency, Happening::Written { node: number, life, io });
+            }
+            Effect::Discard { io, offset, length } => {
+                self.nodes[number].disk.discard(io, offset, length);
+                let latency: u64 = self.rng.between(0, DISCARD_TIME_MAX) >> self.rng.below(8);
                 self.plan(self.now + latency, Happening::Written { node: number, life, io });
             }
             Effect::Read { io, offset, length } => {

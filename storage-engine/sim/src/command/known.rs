@@ -24,7 +24,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::OverlapsUnlocked
         | Mutation::SnapshotAtAnotherIndex => 5,
         Mutation::LeaseKeptOnTransfer => 6,
-        Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
+        Mutation::ChangesMissTrims | Mutation::OpenHeadFreed | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
         Mutation::ResendsUnderSameEpoch => 5,
         Mutation::FlattenOverwritesNewer => 42,
@@ -38,6 +38,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::HoldForgotten
         | Mutation::ReadsWithoutLease
         | Mutation::ResumesAfterTheft
+        | Mutation::ReusedUnderDiscard
         | Mutation::ScrubSkipsAnchors => 22,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,

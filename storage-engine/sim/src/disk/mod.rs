@@ -51,6 +51,7 @@ struct Flight {
     offset: u64,
     length: u64,
     buffers: Vec<Bytes>,
+    is_discard: bool,
 }
 
 impl Flight {
@@ -106,6 +107,7 @@ pub struct SimDisk {
     /// Pages of which bits have changed since they were written.
     rotten: BTreeSet<u64>,
     pub bytes_written: u64,
+    pub bytes_discarded: u64,
     /// Reads that it was asked for.
     pub reads: u64,
     pub bytes_read: u64,
@@ -148,6 +150,7 @@ impl SimDisk {
             spoiled: Vec::new(),
             rotten: BTreeSet::new(),
             bytes_written: 0,
+            bytes_discarded: 0,
             reads: 0,
             bytes_read: 0,
             written: Vec::new(),
@@ -188,6 +191,16 @@ impl SimDisk {
 
     /// Takes a write; it becomes durable in [`Self::complete`].
     pub fn submit(&mut self, io: IoId, offset: u64, buffers: Vec<Bytes>) {
+        self.begin(io, offset, buffers, false);
+    }
+
+    /// Takes a discard: a write of zeros that never fails and never lies, but can be torn or late.
+    pub fn discard(&mut self, io: IoId, offset: u64, length: u64) {
+        let zeros = |at: u64| Bytes::from_static(&ZEROS[..ZEROS.len().min(usize::try_from(length - at).unwrap())]);
+        self.begin(io, offset, (0..length).step_by(ZEROS.len()).map(zeros).collect(), true);
+    }
+
+    fn begin(&mut self, io: IoId, offset: u64, buffers: Vec<Bytes>, is_discard: bool) {
         assert_eq!(offset % PAGE as u64, 0, "{io:?} is not aligned");
         assert!(!buffers.is_empty(), "{io:?} writes nothing");
         let mut length = 0;
@@ -203,6 +216,7 @@ impl SimDisk {
             offset,
             length,
             buffers,
+            is_discard,
         };
         let size = self.size_bytes;
         assert!(flight.end() <= size, "{io:?} writes up to {} of {size}", flight.end());
@@ -232,6 +246,14 @@ impl SimDisk {
     pub fn complete(&mut self, io: IoId, rng: &mut Rng) -> Option<Result<(), DiskFault>> {
         let place = self.in_flight.iter().position(|flight| flight.io == io)?;
         let flight = self.in_flight.remove(place);
+        if flight.is_discard {
+            self.bytes_discarded += flight.length;
+            for (page, zeros) in flight.pages() {
+                self.rotten.remove(&page);
+                self.pages.set(page, zeros);
+            }
+            return Some(Ok(()));
+        }
         if self.failed || std::mem::take(&mut self.fail_next_write) {
             self.tear(&flight, rng);
             return Some(Err(DiskFault::Os("simulated write error".to_owned())));
@@ -268,7 +290,8 @@ impl SimDisk {
     /// Keeps track of whether a lie would be noticed after a restart.
     fn note_lie(&mut self, flight: &Flight, is_lie: bool) {
         if is_lie {
-            let others = self.in_flight.iter().map(|other| other.io).collect();
+            let writes = self.in_flight.iter().filter(|other| !other.is_discard);
+            let others = writes.map(|other| other.io).collect();
             self.lied = Some(Lied::Among(others));
         }
         match &mut self.lied {

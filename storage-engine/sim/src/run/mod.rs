@@ -170,6 +170,8 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         free_segments_low: scenario
             .collects_always
             .then_some((segments - 8).try_into().unwrap_or(u32::MAX)),
+        zones: scenario.zones,
+        discards: scenario.discards,
     };
     setup.limits.ordering = OrderingSettings {
         after_reads: u32::from(scenario.puts_in_order),

@@ -56,6 +56,8 @@ impl Scenario {
             flatten_kib_per_s: 0,
             window_segments_max: *pick(more, &[0, 2, 3, 8]),
             collects_always: more.chance(50),
+            zones: *pick(&mut Rng::new(seed ^ 0x20E5_0000), &[None, Some(2), Some(8)]),
+            discards: Rng::new(seed ^ 0xD15C_0000).chance(30),
             idle_ticks: *pick(&mut Rng::new(seed ^ 0x1D1E_0000), &[None, None, None, Some(1), Some(4)]),
             puts_in_order: Rng::new(seed ^ 0x0DE2_0000).chance(PUTS_IN_ORDER_PERCENT),
             // So little that next to nothing stays, or some leaves, or all.

@@ -57,6 +57,12 @@ pub struct Scenario {
     /// Segments are collected as soon as eight of them are in use.
     #[serde(default)]
     pub collects_always: bool,
+    /// Garbage collection has so many zones, whether the disks can afford them or not.
+    #[serde(default)]
+    pub zones: Option<u32>,
+    /// Freed segments are discarded.
+    #[serde(default)]
+    pub discards: bool,
     /// Whatever clients read in pieces is put in order on the disks.
     #[serde(default)]
     pub puts_in_order: bool,

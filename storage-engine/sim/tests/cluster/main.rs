@@ -58,6 +58,7 @@ mod space;
 mod takeover;
 mod together;
 mod uncommitted;
+mod zones;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

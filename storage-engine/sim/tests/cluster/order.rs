@@ -72,7 +72,7 @@ fn setup(seed: u64, window_segments_max: u32) -> Setup {
     setup.limits.scrub.bytes_per_s = 0;
     setup.limits.space = SpaceSettings {
         window_segments_max: Some(window_segments_max),
-        free_segments_low: None,
+        ..SpaceSettings::default()
     };
     setup
 }

@@ -54,6 +54,11 @@ impl Head {
         });
     }
 
+    /// Leaves the rest of its segment unused.
+    pub(crate) const fn close(&mut self) {
+        self.open = None;
+    }
+
     /// The segment that it writes to.
     pub(crate) fn segment(&self) -> Option<u32> {
         self.open.map(|open| open.segment)

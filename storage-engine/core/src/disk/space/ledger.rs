@@ -10,7 +10,7 @@
 //! 1. The log's last segment, for records without payload.
 //! 2. The next checkpoint, at its worst size. Only a checkpoint frees segments, so it must always fit.
 //! 3. Garbage collection and the meta group, in the rest of the reserve. The reserve grows if the checkpoint outgrows its part.
-//! 4. Payload. Writes that wait for it ([`Waiters`]) raise the number of segments that reclaiming must keep free.
+//! 4. Payload, in the *burst pool*: what reclaiming keeps free beyond the reserve. Writes that wait ([`Waiters`]) raise that number.
 //!
 //! Nothing of the ledger is stored: recovery counts live blocks and maps, and leaders repeat their offers and demands.
 
@@ -23,7 +23,7 @@ use super::waiters::{Demand, Waiters};
 use super::writers::Writers;
 use crate::capacity::{
     LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
-    reserve_segments,
+    reserve_segments, spare_segments,
 };
 use crate::config::CoreConfig;
 use crate::disk::{DiskContext, Room};
@@ -55,6 +55,9 @@ pub(crate) struct Ledger {
     reserve: usize,
     needed: usize,
     low: usize,
+    /// By so many segments the reserve may grow at the pool's expense.
+    spare: usize,
+    keeps_spare: bool,
     /// Free segments that the checkpoint in progress, or else the next one, may take.
     checkpoint: usize,
     /// The same for one that begins a segment.
@@ -81,6 +84,8 @@ impl Ledger {
             reserve: reserve_segments(geometry),
             needed: needed_segments(geometry),
             low: config.limits.space.free_segments_low(geometry),
+            spare: spare_segments(geometry),
+            keeps_spare: false,
             checkpoint: 0,
             checkpoint_max: 0,
             extra: 0,
@@ -104,18 +109,28 @@ impl Ledger {
 
     /// With no more free segments than this, writers wait or are about to.
     pub(crate) fn needed(&self) -> usize {
-        self.needed + self.raised()
+        self.needed + self.extra + self.demanded()
+    }
+
+    /// Where the burst pool ends for garbage collection and its backpressure. No write is refused for being beyond that.
+    pub(crate) fn pool_end(&self) -> usize {
+        self.needed() + usize::from(self.keeps_spare) * self.spare.saturating_sub(self.extra)
+    }
+
+    /// See [`crate::event::Command::KeepSpareSegments`].
+    pub(crate) const fn keep_spare(&mut self, keeps: bool) {
+        self.keeps_spare = keeps;
     }
 
     /// With fewer free segments than this, garbage collection runs.
     pub(crate) fn low(&self) -> usize {
-        self.low + self.raised()
+        self.low + self.extra.saturating_sub(self.spare) + self.demanded()
     }
 
-    fn raised(&self) -> usize {
+    fn demanded(&self) -> usize {
         match self.waiters.blocks() {
-            0 => self.extra,
-            blocks => self.extra + u32::try_from(blocks.div_ceil(self.promised_blocks)).unwrap_or(u32::MAX) as usize,
+            0 => 0,
+            blocks => u32::try_from(blocks.div_ceil(self.promised_blocks)).unwrap_or(u32::MAX) as usize,
         }
     }
 
@@ -174,7 +189,7 @@ impl DiskContext {
         let (new, ledger): (Ledger, &mut Ledger) = (Ledger::new(&self.config), &mut self.ledger);
         (ledger.capacity_blocks, ledger.margin_blocks) = (new.capacity_blocks, new.margin_blocks);
         (ledger.allowance_bytes, ledger.reserve) = (new.allowance_bytes, new.reserve);
-        (ledger.needed, ledger.low) = (new.needed, new.low);
+        (ledger.needed, ledger.low, ledger.spare) = (new.needed, new.low, new.spare);
         self.fund_checkpoint(self.ledger.checkpoint, self.ledger.checkpoint_max);
     }
 
@@ -193,6 +208,13 @@ impl DiskContext {
     /// Whether the log, any checkpoint and garbage collection have their free segments, so that a dead one need not become free.
     pub(crate) fn can_spare_segment(&self) -> bool {
         self.log.free_segments_count() > LOG_SEGMENTS_MIN + self.ledger.checkpoint_max
+    }
+
+    /// The segments that are not free yet, but will be without garbage collection: at the latest after the next checkpoint.
+    pub(crate) fn dying_segments(&self) -> usize {
+        let is_empty = |segment: &&u32| self.segments.live_in(**segment) == 0;
+        let open: usize = self.checkpoint_needs.cold_segments().iter().filter(is_empty).count();
+        self.segments.without_life_count() + self.segments.dead_count() - open
     }
 
     /// Whether writers wait for free segments, or are about to.

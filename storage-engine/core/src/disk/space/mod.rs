@@ -3,6 +3,7 @@
 
 pub(crate) mod anchors;
 pub(crate) mod checkpointed;
+pub(crate) mod device_discards;
 pub(crate) mod discarded;
 pub(crate) mod head;
 pub(crate) mod ledger;

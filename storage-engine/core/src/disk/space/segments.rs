@@ -20,6 +20,14 @@ use crate::event::IoId;
 use crate::log::SegmentEpoch;
 use crate::map::DiskRun;
 
+/// The score of a former segment of the log is multiplied by this. Its headers and a database's WAL have died early, so waiting gains
+/// little, and its other blocks have yet to reach their zones.
+const LOG_VICTIM_WEIGHT: u64 = 4;
+/// Deaths are counted in periods, in each of which this part of the disk's blocks dies, as a divisor.
+const PERIOD_PART: u64 = 256;
+/// A segment is draining if it has lost this part of its live blocks within two periods: about three times what uniform writes take.
+const DRAINED_PART: u32 = 32;
+
 /// What a segment is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
@@ -53,6 +61,9 @@ struct Segment {
     live_blocks: u32,
     /// The log's sequence when it was filled: how old it is. 0 if it has no header.
     filled: u64,
+    /// The last period in which blocks died here, and how many did in that and in the one before.
+    period: u64,
+    deaths: [u32; 2],
 }
 
 impl Segment {
@@ -61,7 +72,17 @@ impl Segment {
         epoch: 0,
         live_blocks: 0,
         filled: 0,
+        period: 0,
+        deaths: [0; 2],
     };
+
+    const fn deaths_in(&self, period: u64) -> [u32; 2] {
+        match period - self.period {
+            0 => self.deaths,
+            1 => [0, self.deaths[0]],
+            _ => [0; 2],
+        }
+    }
 
     fn is_without_life(&self) -> bool {
         matches!(self.role, Role::Data | Role::Cold) && self.live_blocks == 0
@@ -74,6 +95,9 @@ pub(crate) struct Segments {
     geometry: Geometry,
     segments: Vec<Segment>,
     live_blocks: u64,
+    /// The present period, and the blocks that have died in it.
+    period: u64,
+    deaths: u64,
     /// Which are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
     without_life: BTreeSet<u32>,
     dead: BTreeSet<u32>,
@@ -91,6 +115,8 @@ impl Segments {
             geometry,
             segments: vec![Segment::UNUSED; geometry.segment_count as usize],
             live_blocks: 0,
+            period: 0,
+            deaths: 0,
             without_life: BTreeSet::new(),
             dead: BTreeSet::new(),
             quarantined: BTreeSet::new(),
@@ -207,7 +233,8 @@ impl Segments {
         for (segment, known) in (0..).zip(&self.segments) {
             let live: u64 = known.live_blocks.into();
             if (1..=live_max).contains(&live) && matches!(known.role, Role::Data | Role::Cold) {
-                let benefit: u128 = (blocks - live)
+                let weight: u64 = if known.role == Role::Data { LOG_VICTIM_WEIGHT } else { 1 };
+                let benefit: u128 = ((blocks - live) * weight)
                     .saturating_mul(sequence.saturating_sub(known.filled).max(1))
                     .into();
                 let cost: u128 = (blocks + live).into();
@@ -217,6 +244,13 @@ impl Segments {
             }
         }
         best
+    }
+
+    /// Whether its blocks die much faster than those of the average segment.
+    pub(crate) fn is_draining(&self, segment: u32) -> bool {
+        let known: &Segment = &self.segments[segment as usize];
+        let [now, before]: [u32; 2] = known.deaths_in(self.period);
+        now.saturating_add(before) > known.live_blocks / DRAINED_PART
     }
 
     /// Those that hold blocks that may be alive and are not written any more, but hold none that is.
@@ -280,6 +314,10 @@ impl Segments {
         self.quarantined.iter().copied().collect()
     }
 
+    pub(crate) fn is_dead(&self, segment: u32) -> bool {
+        self.dead.contains(&segment)
+    }
+
     /// How many are dead and not free yet.
     pub(crate) fn dead_count(&self) -> usize {
         self.dead.len()
@@ -306,10 +344,28 @@ impl Segments {
     }
 
     /// Blocks that lie together are garbage from now on.
+    pub(crate) fn gone(&mut self, run: DiskRun) {
+        let segment: u32 = self.uncount(run);
+        let known: &mut Segment = &mut self.segments[segment as usize];
+        (known.deaths, known.period) = (known.deaths_in(self.period), self.period);
+        known.deaths[0] = known.deaths[0].saturating_add(u32::try_from(run.count).unwrap_or(u32::MAX));
+        self.deaths += run.count;
+        if self.deaths * PERIOD_PART >= self.geometry.end() / BLOCK_BYTES {
+            (self.period, self.deaths) = (self.period + 1, 0);
+        }
+    }
+
+    /// Garbage collection has moved blocks, which is no death.
+    pub(crate) fn moved(&mut self, from: DiskRun, to: u64) {
+        self.uncount(from);
+        self.born(DiskRun::new(to, from.count));
+    }
+
+    /// Returns their segment.
     ///
     /// # Panics
     /// If more die than were alive: a block would be used again while something names it.
-    pub(crate) fn gone(&mut self, run: DiskRun) {
+    fn uncount(&mut self, run: DiskRun) -> u32 {
         let DiskRun { block, count } = run;
         let segment = self.segment_of(block);
         let live = self.live_in(segment);
@@ -323,6 +379,7 @@ impl Segments {
         self.change(segment, |known| known.live_blocks = left.unwrap_or_default());
         self.live_blocks -= count;
         self.live.iter_mut().for_each(|live| live.clear(run));
+        segment
     }
 
     /// # Panics

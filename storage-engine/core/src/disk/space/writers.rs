@@ -14,6 +14,11 @@ const WRITES_WITHIN: Duration = Duration::from_secs(1);
 /// Counts lose this part with each tick, as a divisor, so they cover about 0.4 s.
 const DECAY_PART: u64 = 8;
 
+/// Writes of at least this length are taken for parts of a sequential stream.
+const LONG_BYTES: u64 = 64 << 10;
+/// With less than this in the counts, about 2.5 MiB/s, they are a trickle.
+const STREAM_BYTES_MIN: u64 = 1 << 20;
+
 /// What a group has written lately.
 #[derive(Debug, Default)]
 struct Activity {
@@ -29,6 +34,10 @@ pub(crate) struct Writers {
     latest: BTreeMap<GroupId, Activity>,
     /// Of all together, at the last tick.
     bytes: u64,
+    /// Of all together, in long writes and in short ones.
+    long_bytes: u64,
+    short_bytes: u64,
+    long_at: Timestamp,
 }
 
 impl Writers {
@@ -36,10 +45,20 @@ impl Writers {
     pub(crate) fn wrote(&mut self, group: GroupId, bytes: u64, now: Timestamp) {
         let own: &mut Activity = self.latest.entry(group).or_default();
         (own.at, own.bytes, own.ticks) = (now, own.bytes + bytes, own.ticks | 1);
+        if bytes >= LONG_BYTES {
+            (self.long_bytes, self.long_at) = (self.long_bytes + bytes, now);
+        } else {
+            self.short_bytes += bytes;
+        }
     }
 
     /// Time passes.
     pub(crate) fn tick(&mut self, now: Timestamp) {
+        self.short_bytes -= self.short_bytes.div_ceil(DECAY_PART);
+        self.long_bytes -= self.long_bytes / DECAY_PART;
+        if now.since(self.long_at) >= WRITES_WITHIN {
+            self.long_bytes = 0;
+        }
         self.bytes = 0;
         self.latest.retain(|_, latest| {
             self.bytes += latest.bytes;
@@ -51,6 +70,18 @@ impl Writers {
     /// What all write together, with ticks of this length.
     pub(crate) fn bytes_per_s(&self, tick: Duration) -> u64 {
         u64::try_from(u128::from(self.bytes / DECAY_PART) * 1_000_000 / tick.as_micros().max(1)).unwrap_or(u64::MAX)
+    }
+
+    /// Whether most bytes have lately come in long writes.
+    pub(crate) const fn is_streaming(&self) -> bool {
+        self.long_bytes > self.short_bytes && self.long_bytes >= STREAM_BYTES_MIN
+    }
+
+    /// The groups that have lately written at most half as much as the average one.
+    pub(crate) fn light_groups(&self) -> Vec<GroupId> {
+        let mean: u64 = self.latest.values().map(|own| own.bytes).sum::<u64>() / self.latest.len().max(1) as u64;
+        let light = self.latest.iter().filter(|(_, own)| own.bytes <= mean / 2);
+        light.map(|(group, _)| *group).collect()
     }
 
     /// Whether a volume writes often and little, so that its latency matters more than the others' throughput.
@@ -85,6 +116,25 @@ mod tests {
 
     fn at(millis: u64) -> Timestamp {
         Timestamp::from_nanos(millis * 1_000_000)
+    }
+
+    #[test]
+    fn a_trickle_is_no_stream_and_a_small_neighbour_of_a_stream_is_light() {
+        let mut writers: Writers = Writers::default();
+        for tick in 0..100 {
+            if tick % 10 == 0 {
+                writers.wrote(GroupId(2), 128 << 10, at(50 * tick));
+            }
+            writers.tick(at(50 * tick));
+            assert!(!writers.is_streaming() && writers.light_groups().is_empty());
+        }
+        writers.wrote(GroupId(3), 4 << 20, at(5000));
+        assert_eq!(
+            (writers.is_streaming(), writers.light_groups()),
+            (true, vec![GroupId(2)])
+        );
+        writers.tick(at(6000));
+        assert!(!writers.is_streaming());
     }
 
     #[test]

@@ -82,7 +82,7 @@ pub(super) struct Plan {
     pub(super) begins: LogBeginning,
     pub(super) listing: Listing,
     /// Whether the last stage is needed: this checkpoint or the one before has a directory, or this one has a state transfer or
-    /// replaces a corrupt one.
+    /// replaces a corrupt one, or what it frees is discarded.
     pub(super) mirrors: bool,
 }
 

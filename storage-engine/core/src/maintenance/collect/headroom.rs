@@ -1,5 +1,17 @@
-//! How urgent garbage collection is: where the number of free segments lies between the mark that starts it and the one that stalls
-//! writers.
+//! How urgent garbage collection is: how much is left of the burst pool, the free segments between the mark that starts collection and
+//! the one that stalls writers.
+//!
+//! | what is left | random writes | long writes |
+//! |---|---|---|
+//! | more than half | collection, with ever shorter pauses | no collection |
+//! | a half to a quarter | collection at full speed | no collection |
+//! | a quarter to an eighth | the same | collection, with ever shorter pauses |
+//! | less than an eighth | the same, and writers are [slowed](super::backpressure) | as for random writes |
+//!
+//! A small pool's last part is larger than an eighth, and the part before it with it.
+//!
+//! Long writes may spend the pool because they mostly overwrite whole zones, which frees those segments at no cost, or end soon. Random
+//! writes do neither, and a disk that always has some would never get its pool back. Without clients, collection never pauses.
 
 use cairn_api::units::BLOCK_BYTES;
 
@@ -7,44 +19,72 @@ use crate::disk::DiskContext;
 
 /// The longest read of collection: clients' requests wait for no more than that.
 const READ_BLOCKS: u64 = (256 << 10) / BLOCK_BYTES;
-/// The longest read while writers are about to wait for space, and so for collection.
+/// The longest read while no client waits for it, or writers wait for collection anyway.
 const READ_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
 /// The longest pause after an operation, as a multiple of what that took.
-const PAUSE_MAX: u32 = 8;
-/// Of the segments between, the part, as a divisor, in which collection pauses; and the part that is left when it reads as much at once as it
-/// may.
-const PAUSE_PART: usize = 4;
+const PAUSE_MAX: f64 = 8.0;
+/// Space is freed in whole segments, so the last part of a small pool has up to so many.
+const LAST_SEGMENTS: f64 = 5.0;
 
-/// The segments between those with which collection begins and those with which writers wait.
+/// All in segments.
+#[derive(Clone, Copy)]
 pub(super) struct Headroom {
-    /// How many there are.
-    span: usize,
-    /// How many of them are free; more than all where collection need not begin.
-    free: usize,
+    pool: f64,
+    /// What is free of it, or soon will be. More than all where collection need not begin.
+    left: f64,
+    is_idle: bool,
+    is_streaming: bool,
 }
 
 impl Headroom {
     pub(super) fn of(context: &DiskContext) -> Self {
-        let (needed, low): (usize, usize) = (context.ledger.needed(), context.ledger.low());
+        let (needed, low): (usize, usize) = (context.ledger.pool_end(), context.ledger.low());
+        let in_log: f64 = context.log.room_blocks() as f64 / context.config.geometry.segment_blocks() as f64;
+        // A write that waits for space has not been served, and may be the only one.
+        let is_pressed: bool = context.is_pressed();
         Self {
-            span: low.saturating_sub(needed).max(1),
-            free: context.log.free_segments_count().saturating_sub(needed),
+            pool: low.saturating_sub(needed).max(1) as f64,
+            left: (context.log.free_segments_count() + context.dying_segments()) as f64 + in_log - needed as f64,
+            is_idle: !context.throttle.has_clients(context.now),
+            is_streaming: context.ledger.writers().is_streaming() && !is_pressed,
         }
     }
 
+    fn last_part(self) -> f64 {
+        (self.pool / 8.0).max(LAST_SEGMENTS.min(self.pool / 2.0))
+    }
+
+    /// Whether long writes are left to spend the pool.
+    pub(super) fn is_spent_freely(self) -> bool {
+        self.is_streaming && self.left > 2.0 * self.last_part()
+    }
+
+    /// The share that is left of the pool's last part, once that has begun.
+    pub(super) fn share_of_last_part(self) -> Option<f64> {
+        Some((self.left / self.last_part()).max(0.0)).filter(|share| *share < 1.0)
+    }
+
     /// The longest read.
-    pub(super) const fn read_blocks_max(&self) -> u64 {
-        if self.free <= self.span / PAUSE_PART {
+    pub(super) fn read_blocks_max(self) -> u64 {
+        if self.is_idle || self.left <= 2.0 * self.last_part() && self.is_hurried() {
             READ_BLOCKS_MAX
         } else {
             READ_BLOCKS
         }
     }
 
-    /// How long to pause after an operation, as a multiple of what that took: the longer the more is free, or soon will be.
-    pub(super) fn pause(&self, dying: usize) -> f64 {
-        let part = (self.span / PAUSE_PART).max(1);
-        let above = (self.free + dying).saturating_sub(self.span - part) as f64 / part as f64;
-        f64::from(PAUSE_MAX) * above.min(1.0)
+    /// How long to pause after an operation, as a multiple of what that took.
+    pub(super) fn pause(self) -> f64 {
+        let span: f64 = if self.is_streaming {
+            self.last_part()
+        } else {
+            self.pool / 2.0
+        };
+        PAUSE_MAX * (self.left / span - 1.0).clamp(0.0, f64::from(!self.is_idle))
+    }
+
+    /// Whether collection runs at full speed, and so reads ahead while it writes.
+    pub(super) fn is_hurried(self) -> bool {
+        self.pause() <= 0.0
     }
 }

@@ -1,5 +1,7 @@
 //! Defragmentation: chooses the next blocks of a volume to rewrite sequentially.
 
+use cairn_api::ids::GroupId;
+
 use super::leaves::Groups;
 use crate::disk::DiskContext;
 use crate::disk::defrag::{VolumePart, is_in_pieces};
@@ -9,10 +11,15 @@ use crate::group::Moving;
 /// Of the blocks that would go together, the part, as a divisor, that may lie in the log and so has to stay where it is.
 const FIXED_PART: usize = 8;
 
-/// Looks at the next blocks on the list, at most so many, and gives them in the order of the disk if they are worth it. One look a turn: a
+/// Looks at the next blocks on the list, at most as many as `room` has for their first address, and gives them in the order of the disk if they are worth it. One look a turn: a
 /// long list of parts that are not worth it must not keep the disk's clients waiting.
-pub(super) fn next(context: &mut DiskContext, groups: &Groups, blocks_max: u64) -> Option<Vec<Moving>> {
+pub(super) fn next(
+    context: &mut DiskContext,
+    groups: &Groups,
+    room: impl Fn(&DiskContext, GroupId, u64) -> u64,
+) -> Option<Vec<Moving>> {
     let VolumePart { group, blocks } = context.defrag.first()?;
+    let blocks_max: u64 = room(context, group, blocks.start);
     let data = match groups.get(&group) {
         Some(state) => match state.data_in(blocks.clone()) {
             Ok(data) => data,

@@ -1,4 +1,4 @@
-//! The victim of garbage collection or defragmentation: finds its live blocks and reads them into a batch in memory.
+//! The victim of garbage collection or defragmentation: finds its live blocks and reads them into batches in memory.
 //!
 //! # When a block's stamp is believed
 //! If the disk has lost a write, a frame or chunk that a crash had torn may still stand in its place, and describe other blocks. Such a
@@ -21,10 +21,12 @@ use cairn_format::peer::RepairSource;
 use cairn_format::portion::RowContent;
 use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
+use super::batches::Batches;
 use super::control::{Control, Readable};
 use super::headroom::Headroom;
 use super::leaves::{Groups, is_awaited, load_for};
 use super::unfinished::Patience;
+use super::zones::Zones;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::loss::Loss;
 use crate::disk::space::segments::Role;
@@ -55,6 +57,8 @@ pub(super) struct Victim {
     /// `None` for blocks that are put in order: they are of many.
     pub(super) segment: Option<u32>,
     role: Role,
+    /// When it was chosen.
+    pub(super) garbage_bytes: f64,
     /// The disk's block that is looked at next.
     at: u64,
     end: u64,
@@ -71,11 +75,9 @@ pub(super) struct Victim {
     /// A read of live blocks has failed: from the next one on each is read by itself.
     pub(super) has_failed: bool,
     reads_apart: bool,
-    /// Live blocks with their data.
-    pub(super) batch: Vec<(Moving, Bytes)>,
-    /// Blocks that the batch may have: what is left of the cold segment is filled up, or what was emptied of one segment would
-    /// leave so much unused in another that nothing is gained.
-    pub(super) batch_max: u64,
+    /// Live blocks with their data: before they are sorted into zones, and after.
+    taken: Vec<(Moving, Bytes)>,
+    pub(super) batches: Batches,
     pub(super) is_damaged: bool,
     patience: Patience,
     /// Only a retry has them.
@@ -84,10 +86,11 @@ pub(super) struct Victim {
 
 impl Victim {
     /// A segment that is to be emptied.
-    pub(super) fn segment(segment: u32, role: Role, blocks: Range<u64>) -> Self {
+    pub(super) fn segment(segment: u32, role: Role, blocks: Range<u64>, live_blocks: u32) -> Self {
         Self {
             segment: Some(segment),
             role,
+            garbage_bytes: ((blocks.end - blocks.start - u64::from(live_blocks)) * BLOCK_BYTES) as f64,
             at: blocks.start,
             chain: None,
             end: blocks.end,
@@ -97,8 +100,8 @@ impl Victim {
             stretches: Vec::new(),
             has_failed: false,
             reads_apart: false,
-            batch: Vec::new(),
-            batch_max: MOVED_BLOCKS_MAX as u64,
+            taken: Vec::new(),
+            batches: Batches::default(),
             is_damaged: false,
             patience: Patience::default(),
             control: None,
@@ -120,7 +123,7 @@ impl Victim {
             segment: None,
             search: Search::Done,
             wanted: wanted.into(),
-            ..Self::segment(0, Role::Cold, 0..0)
+            ..Self::segment(0, Role::Cold, 0..0, 0)
         }
     }
 
@@ -128,14 +131,16 @@ impl Victim {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.named.retain(|named| named.group != group);
         self.wanted.retain(|moving| moving.group != group);
-        self.batch.retain(|(moving, _)| moving.group != group);
+        self.taken.retain(|(moving, _)| moving.group != group);
+        self.batches.retain(|moving| moving.group != group);
     }
 
     /// Nothing in a segment is.
     pub(super) fn forget_blocks(&mut self, reused: &Range<u64>) {
         self.named.retain(|named| !reused.contains(&named.block));
         self.wanted.retain(|moving| !reused.contains(&moving.from));
-        self.batch.retain(|(moving, _)| !reused.contains(&moving.from));
+        self.taken.retain(|(moving, _)| !reused.contains(&moving.from));
+        self.batches.retain(|moving| !reused.contains(&moving.from));
         if self.end == reused.end {
             (self.at, self.search) = (self.end, Search::Done);
         }
@@ -154,14 +159,28 @@ impl Victim {
         matches!(self.search, Search::Done) && self.wanted.is_empty()
     }
 
-    pub(super) fn batch_blocks(&self) -> u64 {
-        self.batch.iter().map(|(moving, _)| moving.blocks()).sum()
+    pub(super) const fn is_searching(&self) -> bool {
+        matches!(self.search, Search::From(..))
     }
 
-    /// Whether what comes next does not fit any more.
-    pub(super) fn is_batch_full(&self) -> bool {
-        let next = self.wanted.front().map_or(0, Moving::blocks);
-        !self.batch.is_empty() && self.batch_blocks() + next > self.batch_max
+    /// The bytes of garbage in what was looked through. `None` if it is no segment.
+    pub(super) fn gained(&self, context: &DiskContext) -> Option<f64> {
+        let left: f64 = self.end.saturating_sub(self.at) as f64 / context.config.geometry.segment_blocks() as f64;
+        self.segment.map(|_| self.garbage_bytes * (1.0 - left))
+    }
+
+    /// Whether [`Self::next_reads`] has any.
+    pub(super) fn has_reads(&self, context: &DiskContext) -> bool {
+        self.control.as_ref().and_then(Control::next_block).is_some()
+            || !self.wanted.is_empty()
+            || self.has_stretch(context)
+    }
+
+    fn has_stretch(&self, context: &DiskContext) -> bool {
+        self.at < self.end
+            && self
+                .segment
+                .is_some_and(|segment| context.segments.live_in(segment) > 0)
     }
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
@@ -171,11 +190,8 @@ impl Victim {
         }
         let blocks_max = Headroom::of(context).read_blocks_max();
         if self.wanted.is_empty() {
-            let is_empty = self
-                .segment
-                .is_none_or(|segment| context.segments.live_in(segment) == 0);
             let left = self.end.saturating_sub(self.at).min(blocks_max);
-            let next = (left > 0 && !is_empty).then_some(DiskRun::new(self.at, left));
+            let next = self.has_stretch(context).then_some(DiskRun::new(self.at, left));
             return next.into_iter().collect();
         }
         self.reads_apart |= self.has_failed;
@@ -405,16 +421,13 @@ impl Victim {
         self.named.is_empty()
     }
 
-    /// Takes live blocks out of what was read last, as many as it holds and the batch takes.
+    /// Takes live blocks out of what was read last, as many as it holds.
     #[allow(
         clippy::cast_possible_truncation,
         reason = "places within a read of 1 MiB, or beyond it"
     )]
-    pub(super) fn take_wanted(&mut self, context: &mut DiskContext, groups: &Groups) {
+    pub(super) fn take_wanted(&mut self, context: &mut DiskContext, groups: &Groups, zones: &Zones) {
         while let Some(moving) = self.wanted.front() {
-            if self.is_batch_full() {
-                return;
-            }
             let length = moving.crcs.len() * BLOCK_SIZE as usize;
             let data_in = |(start, bytes): &(u64, Bytes)| {
                 let at = (moving.from.checked_sub(*start)? * BLOCK_BYTES) as usize;
@@ -429,12 +442,15 @@ impl Victim {
                 let copied = context
                     .memory
                     .filled(length, &mut |buffer| buffer.copy_from_slice(&data));
-                self.batch.push((moving, copied));
+                self.taken.push((moving, copied));
             } else {
                 self.repair(context, groups, moving, Some(data));
             }
         }
         self.stretches.clear();
+        for item in self.taken.drain(..) {
+            self.batches.push(zones.of(item.0.group, item.0.lba), item);
+        }
     }
 
     /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A block that
@@ -447,7 +463,7 @@ impl Victim {
             });
         }
         if let Some(data) = context.take_unwritable(moving.from, &moving.crcs) {
-            return self.batch.push((moving, data));
+            return self.taken.push((moving, data));
         }
         let replica = groups.get(&moving.group);
         let Some((group, source)) = replica.and_then(|group| Some((group, group.source_of(moving.lba)?))) else {
@@ -469,7 +485,7 @@ impl Victim {
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && context.stays_lost(moving.from) && !mutated!(context.seeded, LossPinsSegment) {
             let data: Bytes = placeholder(moving.crcs[0]);
-            return self.batch.push((
+            return self.taken.push((
                 Moving {
                     is_lost: true,
                     ..moving
@@ -493,18 +509,16 @@ impl Victim {
         group.find_lost(context, &loss, Consumer::Later);
     }
 
-    /// What the segment says of itself was looked at: what is still counted as alive and not wanted, the maps know. Says whether there
-    /// is more to do at once.
+    /// What the segment says of itself was moved: what is still counted as alive, the maps know. Says whether there is more to do at
+    /// once.
     pub(super) fn search_maps(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         let Some(segment) = self.segment else { return true };
         let (number, from) = match self.search {
             Search::Done => return true,
             Search::From(number, from) => (number, from),
             Search::Not => {
-                let gathered = self.batch_blocks();
                 // What a map that was given up named may be counted still.
-                let is_known =
-                    u64::from(context.segments.live_in(segment)) <= gathered || !context.discarded.is_settled();
+                let is_known: bool = context.segments.live_in(segment) == 0 || !context.discarded.is_settled();
                 if self.is_damaged || is_known {
                     self.search = Search::Done;
                     return true;
@@ -520,7 +534,7 @@ impl Victim {
         let from = if *next == number { from } else { LeafId::FIRST };
         let number = *next;
         let range = context.segments.blocks_of(segment);
-        let known: BTreeSet<u64> = self.batch.iter().map(|(moving, _)| moving.from).collect();
+        let known: BTreeSet<u64> = self.batches.iter().map(|moving| moving.from).collect();
         let mut found = |moving: Moving| {
             if !known.contains(&moving.from) {
                 self.wanted.push_back(moving);

@@ -143,11 +143,16 @@ fn volumes(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 type Read = fn(&DiskStats) -> u64;
 
 /// Counters of each disk: name, help, how to read it.
-const DISK_COUNTERS: [(&str, &str, Read); 8] = [
+const DISK_COUNTERS: [(&str, &str, Read); 9] = [
     (
         "cairn_disk_written_bytes",
         "Bytes written to the disk, headers included",
         |stats| stats.written_bytes,
+    ),
+    (
+        "cairn_disk_discarded_bytes",
+        "Bytes of freed space that were discarded on the device",
+        |stats| stats.discarded_bytes,
     ),
     (
         "cairn_disk_bounced_bytes",

@@ -1,0 +1,141 @@
+//! Discards freed segments, so that an SSD or a thin device need not keep their garbage.
+//!
+//! A freed segment is free at once, and only noted here. One at a time is then taken back, and is dead again until the device has
+//! answered. So nothing is written under a discard, checkpoints still list the segment as free, and a slow discard withholds one segment.
+//!
+//! - The first block stays. Without that header, a start would begin the segment's epochs again at 1.
+//! - A start may fall back from a corrupt anchor to the checkpoint before, whose log and pages are in the segments that were freed last. So
+//!   checkpoints write both anchors before they free anything.
+//! - The segments that the log takes next are left alone. They are about to be written, and a start searches them in their order.
+//!   If the log comes near a slow discard all the same, a checkpoint tells starts that it may pass over that segment.
+//!
+//! The notes are not stored. A start takes all free segments that were ever used for due, once it has written both anchors.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use cairn_api::units::BLOCK_BYTES;
+
+use super::segments::Role;
+use crate::disk::DiskContext;
+use crate::event::{Effect, IoId};
+use crate::log::SegmentEpoch;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// The pause after a discard while the disk has clients, as a multiple of what it took. Some devices serve nothing else during one.
+const PAUSE: u32 = 9;
+/// A discard that hung says nothing about the next.
+const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
+/// So many of the segments that the log takes next are left alone, and so many more than writers need stay free.
+const NEXT_SEGMENTS: usize = 2;
+
+#[derive(Default)]
+pub(crate) struct DeviceDiscards {
+    has_started: bool,
+    due: BTreeSet<u32>,
+    /// The segment that was taken back, until it is free again.
+    taken: Option<u32>,
+    in_flight: Option<(IoId, Timestamp)>,
+    /// Whether a checkpoint, and a warning, have told of the one in flight.
+    is_recorded: bool,
+    is_reported: bool,
+    next: Timestamp,
+}
+
+impl DeviceDiscards {
+    pub(crate) const fn is_in_flight(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        (!self.due.is_empty()).then_some(self.next)
+    }
+}
+
+impl DiskContext {
+    pub(crate) fn is_discarding(&self, segment: u32) -> bool {
+        self.discards.in_flight.is_some()
+            && self.discards.taken == Some(segment)
+            && !mutated!(self.seeded, ReusedUnderDiscard)
+    }
+
+    pub(crate) fn note_freed(&mut self, segment: u32) {
+        if self.discards.taken.take_if(|taken| *taken == segment).is_none() && self.config.limits.space.discards {
+            self.discards.due.insert(segment);
+        }
+    }
+
+    /// Starts the next discard if it is due.
+    pub(crate) fn discard_freed(&mut self) {
+        if !self.config.limits.space.discards {
+            return;
+        }
+        if !std::mem::replace(&mut self.discards.has_started, true) {
+            self.discards.due.extend(self.log.used_free_segments());
+        }
+        self.watch_discard();
+        // One that does not read back is quarantined instead of freed.
+        let is_taken: bool = self.discards.taken.is_some_and(|taken| self.segments.is_dead(taken));
+        if self.discards.due.is_empty()
+            || is_taken
+            || self.discards.in_flight.is_some()
+            || self.now < self.discards.next
+        {
+            return;
+        }
+        let floor: usize = self.ledger.needed() + NEXT_SEGMENTS;
+        while self.log.free_segments_count() > floor
+            && let Some(segment) = self.discards.due.pop_first()
+        {
+            let is_next: bool = self
+                .log
+                .free_segments_in_order()
+                .take(NEXT_SEGMENTS)
+                .any(|next| next == segment);
+            if is_next || self.is_suspect(segment) {
+                continue;
+            }
+            let Some(SegmentEpoch { epoch, .. }) = self.log.withdraw(segment, floor) else {
+                continue;
+            };
+            // It is freed again with the epoch that it has now.
+            let last: SegmentEpoch = SegmentEpoch {
+                segment,
+                epoch: epoch - 1,
+            };
+            self.segments.use_for(last, Role::Free, 0);
+            self.retire_segment(segment);
+            let (io, blocks): (IoId, Range<u64>) = (self.io.next(), self.segments.blocks_of(segment));
+            (self.discards.taken, self.discards.in_flight) = (Some(segment), Some((io, self.now)));
+            (self.discards.is_recorded, self.discards.is_reported) = (false, false);
+            let (offset, end): (u64, u64) = ((blocks.start + 1) * BLOCK_BYTES, blocks.end * BLOCK_BYTES);
+            let length: u64 = end - offset;
+            return self.io.emit(Effect::Discard { io, offset, length });
+        }
+    }
+
+    fn watch_discard(&mut self) {
+        let (Some(segment), Some((_, since))) = (self.discards.taken, self.discards.in_flight) else {
+            return;
+        };
+        if !self.discards.is_recorded && self.log.would_take_next(segment) {
+            self.discards.is_recorded = true;
+            self.checkpoint_needs.request();
+        }
+        if self.now.since(since) >= PAUSE_TIME_MAX && !std::mem::replace(&mut self.discards.is_reported, true) {
+            tracing::warn!(disk = %self.config.disk, "a discard has not ended for 10 s: check the device, or set discard = false");
+        }
+    }
+
+    /// A write has ended. Returns whether it was the discard.
+    pub(crate) fn end_discard(&mut self, io: IoId) -> bool {
+        let Some((_, since)) = self.discards.in_flight.take_if(|(own, _)| *own == io) else {
+            return false;
+        };
+        let pause: u32 = if self.throttle.has_clients(self.now) { PAUSE } else { 1 };
+        self.discards.next = self.now.after((self.now.since(since) * pause).min(PAUSE_TIME_MAX));
+        true
+    }
+}

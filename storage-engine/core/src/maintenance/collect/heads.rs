@@ -1,0 +1,179 @@
+//! The cold heads: an open segment for each zone, and the chunk that is on its way there.
+//!
+//! # No checkpoint frees a segment under a head
+//! A chunk's blocks count as live only once the maps refer to them, so its segment may look empty until then. A head is *busy* from the
+//! start of a chunk's write to that moment, and a busy head neither moves on nor closes. So every such chunk is in an open segment, and
+//! checkpoints are told of all those. It also leaves no gap between a segment's chunks after a crash.
+//!
+//! # Many heads need no more space than one
+//! A further head opens only from the burst pool, never from the reserve. A zone that cannot get a segment *spills* into another head, so
+//! collection waits for a free segment only when all heads are full, as it would with one. Garbage in an open segment cannot be collected.
+//! So if writers are short of space and no victim is left, all heads but one are closed.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_format::moved::MOVED_BLOCKS_MAX;
+use cairn_format::segment::HeadKind;
+
+use super::chunk::Chunk;
+use super::leaves::Groups;
+use super::zones::ZONES_MAX;
+use crate::disk::DiskContext;
+use crate::disk::space::head::Head;
+use crate::disk::space::segments::Segments;
+use crate::event::IoId;
+use crate::group::Moving;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// Blocks that the names of a full chunk take.
+const NAMES_BLOCKS_MAX: u64 = 2;
+/// What is left of a segment is not filled up for less than so many blocks.
+const CHUNK_BLOCKS_MIN: u64 = 8;
+const CHUNK_BLOCKS_MAX: u64 = MOVED_BLOCKS_MAX as u64;
+
+/// Where a zone's next chunk goes.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    head: usize,
+    /// A segment is filled up, or what was emptied of one would leave so much unused in another that nothing is gained.
+    pub(super) blocks_max: u64,
+    /// It needs a segment because no head has room.
+    is_last_resort: bool,
+}
+
+pub(super) struct ColdHeads {
+    heads: [Head; ZONES_MAX],
+    /// In the order in which they were written, each with its head.
+    chunks: Vec<(usize, Chunk)>,
+}
+
+impl ColdHeads {
+    pub(super) fn new() -> Self {
+        Self {
+            heads: std::array::from_fn(|_| Head::new(HeadKind::Cold)),
+            chunks: Vec::new(),
+        }
+    }
+
+    pub(super) const fn busy_count(&self) -> usize {
+        self.chunks.len()
+    }
+
+    fn is_busy(&self, head: usize) -> bool {
+        self.chunks.iter().any(|(own, _)| *own == head)
+    }
+
+    pub(super) fn is_open(&self, segment: u32) -> bool {
+        self.heads.iter().any(|head| head.segment() == Some(segment))
+    }
+
+    /// The blocks that are left in all open segments.
+    pub(super) fn left(&self, segments: &Segments) -> u64 {
+        self.heads.iter().map(|head| head.left(segments)).sum()
+    }
+
+    /// `None` while the head is busy. The chunk must have room for a piece of `piece_blocks`.
+    pub(super) fn target(&self, context: &DiskContext, zone: usize, piece_blocks: u64) -> Option<Target> {
+        let room = |head: usize| {
+            let left: u64 = self.heads[head]
+                .left(&context.segments)
+                .saturating_sub(NAMES_BLOCKS_MAX);
+            (left >= piece_blocks.max(CHUNK_BLOCKS_MIN)).then_some((left, head))
+        };
+        let floor: usize = match self.heads[zone].segment() {
+            Some(_) => context.ledger.collection_floor(),
+            None => context.ledger.reserve(),
+        };
+        let own: Option<(u64, usize)> =
+            room(zone).or_else(|| (context.log.free_segments_count() > floor).then_some((CHUNK_BLOCKS_MAX, zone)));
+        let found: Option<(u64, usize)> = own.or_else(|| (0..ZONES_MAX).filter_map(room).max());
+        let (blocks, head): (u64, usize) = found.unwrap_or((CHUNK_BLOCKS_MAX, zone));
+        (!self.is_busy(head)).then_some(Target {
+            head,
+            blocks_max: blocks.min(CHUNK_BLOCKS_MAX),
+            is_last_resort: found.is_none(),
+        })
+    }
+
+    /// Starts a chunk's write, or gives its blocks back if it needs a segment that collection may not take.
+    pub(super) fn write(
+        &mut self,
+        context: &mut DiskContext,
+        target: Target,
+        items: Vec<(Moving, Bytes)>,
+    ) -> Result<(), Vec<(Moving, Bytes)>> {
+        let before: Option<u32> = self.heads[target.head].segment();
+        self.chunks
+            .push((target.head, Chunk::write(context, &mut self.heads[target.head], items)?));
+        if target.is_last_resort {
+            // Or each of the full ones would claim a segment of the reserve.
+            self.close(context, |_| true);
+        }
+        if mutated!(context.seeded, OpenHeadFreed) {
+            context
+                .checkpoint_needs
+                .set_cold_segments(Vec::from_iter(self.heads[target.head].segment()));
+        } else if self.heads[target.head].segment() != before {
+            self.announce(context);
+        }
+        Ok(())
+    }
+
+    fn announce(&self, context: &mut DiskContext) {
+        let open: Vec<u32> = self.heads.iter().filter_map(Head::segment).collect();
+        context.checkpoint_needs.set_cold_segments(open);
+    }
+
+    /// Closes those of the named heads that are not busy. Returns whether any was open.
+    pub(super) fn close(&mut self, context: &mut DiskContext, is_named: impl Fn(usize) -> bool) -> bool {
+        let is_closed = |head: &usize| self.heads[*head].segment().is_some() && is_named(*head) && !self.is_busy(*head);
+        let closed: Vec<usize> = (0..ZONES_MAX).filter(is_closed).collect();
+        for head in &closed {
+            self.heads[*head].close();
+        }
+        if !closed.is_empty() {
+            self.announce(context);
+        }
+        !closed.is_empty()
+    }
+
+    /// Leaves only the head with the most room open, as the first zone's. No head may be busy. Returns whether any was closed.
+    pub(super) fn merge(&mut self, context: &mut DiskContext) -> bool {
+        let rank = |head: &usize| {
+            (
+                self.heads[*head].segment().is_some(),
+                self.heads[*head].left(&context.segments),
+            )
+        };
+        let roomiest: usize = (0..ZONES_MAX).max_by_key(rank).unwrap_or(0);
+        if self.heads.iter().filter_map(Head::segment).count() < 2 {
+            return false;
+        }
+        self.heads.swap(0, roomiest);
+        self.close(context, |head| head > 0)
+    }
+
+    /// If the write was a chunk's, returns when it began.
+    pub(super) fn written(&mut self, io: IoId) -> Option<Timestamp> {
+        self.chunks.iter_mut().find_map(|(_, chunk)| chunk.written(io))
+    }
+
+    /// Changes the maps for the chunks that are durable. Returns the blocks that were moved.
+    pub(super) fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) -> u64 {
+        let moved: u64 = self
+            .chunks
+            .iter_mut()
+            .map(|(_, chunk)| chunk.place(context, groups))
+            .sum();
+        self.chunks.retain(|(_, chunk)| !chunk.is_placed());
+        moved
+    }
+
+    pub(super) fn forget_blocks(&mut self, reused: &Range<u64>) {
+        self.chunks
+            .iter_mut()
+            .for_each(|(_, chunk)| chunk.forget_blocks(reused));
+    }
+}

@@ -1,0 +1,139 @@
+//! Address zones: divides the disk's data, ordered by volume and address, into ranges of similar size.
+//!
+//! Garbage collection keeps each zone's blocks in segments of their own. A sequential overwrite then empties whole segments, instead of
+//! taking a little from all. Zones are only a hint: any block may be in any segment, and nothing of them is stored. A *census* of the
+//! maps' leaves finds about the same bounds after a start.
+
+use cairn_api::ids::GroupId;
+use cairn_api::units::BLOCK_BYTES;
+
+use super::batches::gathered_blocks_max;
+use super::leaves::Groups;
+use crate::capacity::HEADS;
+use crate::disk::DiskContext;
+use crate::map::LEAF_SLOTS;
+
+/// A zone then has about 2% of a full disk, and fits the burst pool.
+pub(super) const ZONES_MAX: usize = 32;
+/// A victim, or all that fits in memory of it, may cost a block of names for each zone. That is at most this part of it, as a divisor: half of the least gain.
+const NAMES_PART: u64 = 64;
+/// Each zone's open segment is half empty, so there is one zone for so many segments of garbage.
+const GARBAGE_SEGMENTS: usize = 3;
+/// The census is repeated when the live blocks have changed by this part, as a divisor.
+const CHANGE_PART: u64 = 16;
+
+/// A volume, and the number of a leaf.
+type Place = (GroupId, u64);
+
+/// A walk over all maps' leaves, in bounded steps.
+struct Census {
+    zones: usize,
+    /// The volumes' blocks in all, and before `next`.
+    blocks: u64,
+    counted: f64,
+    next: Place,
+    bounds: Vec<Place>,
+}
+
+#[derive(Default)]
+pub(super) struct Zones {
+    /// Where each zone but the first begins.
+    bounds: Vec<Place>,
+    census: Option<Census>,
+    /// At the last census: the zones that it aimed at, and the live blocks. It is repeated after so many more victims at the latest.
+    aimed: usize,
+    live_blocks: u64,
+    victims_left: usize,
+}
+
+impl Zones {
+    pub(super) const fn count(&self) -> usize {
+        self.bounds.len() + 1
+    }
+
+    pub(super) fn of(&self, group: GroupId, lba: u64) -> usize {
+        self.bounds.partition_point(|bound| *bound <= (group, lba / LEAF_SLOTS))
+    }
+
+    /// Leaves one zone, until the next regular census.
+    pub(super) fn merge(&mut self, context: &DiskContext) {
+        (self.bounds, self.census) = (Vec::new(), None);
+        self.postpone_census(context);
+    }
+
+    fn postpone_census(&mut self, context: &DiskContext) {
+        (self.aimed, self.live_blocks) = (affordable(context), context.live_blocks());
+        // More than the heads that a merge closes, so that collecting those alone brings no census.
+        self.victims_left = (context.segments.count() as usize / 4).max(2 * ZONES_MAX);
+    }
+
+    /// Between two victims. Only this and a merge change the zones.
+    pub(super) fn update(&mut self, context: &DiskContext, groups: &Groups) {
+        let zones: usize = affordable(context);
+        self.victims_left = self.victims_left.saturating_sub(1);
+        let is_stale: bool = self.victims_left == 0
+            || zones.abs_diff(self.aimed) > 1.max(self.aimed / 3)
+            || context.live_blocks().abs_diff(self.live_blocks) > self.live_blocks / CHANGE_PART;
+        if is_stale && self.census.is_none() {
+            self.postpone_census(context);
+            let volumes = groups.range(GroupId::FIRST_VOLUME..);
+            self.census = Some(Census {
+                zones,
+                blocks: volumes.map(|(_, group)| group.map().allocated_blocks()).sum(),
+                counted: 0.0,
+                next: (GroupId::FIRST_VOLUME, 0),
+                bounds: Vec::new(),
+            });
+        }
+        if let Some(census) = self.census.take_if(|census| census.step(context, groups)) {
+            self.bounds = census.bounds;
+        }
+    }
+
+    /// Takes a census further while a victim is being emptied.
+    pub(super) fn step(&mut self, context: &DiskContext, groups: &Groups) {
+        if let Some(census) = &mut self.census {
+            census.step(context, groups);
+        }
+    }
+}
+
+impl Census {
+    /// Returns whether it is complete.
+    fn step(&mut self, context: &DiskContext, groups: &Groups) -> bool {
+        let mut budget: usize = context.pager.step_leaves().max(2 * ZONES_MAX);
+        let zone_blocks: f64 = self.blocks.max(1) as f64 / self.zones as f64;
+        for (&number, group) in groups.range(self.next.0..) {
+            let from: u64 = if number == self.next.0 { self.next.1 } else { 0 };
+            let (leaves, count) = group.map().head_leaves_from(from);
+            let each: f64 = group.map().allocated_blocks() as f64 / count.max(1) as f64;
+            for leaf in leaves {
+                if self.bounds.len() + 1 == self.zones {
+                    return true;
+                }
+                if budget == 0 {
+                    self.next = (number, leaf);
+                    return false;
+                }
+                if self.counted >= (self.bounds.len() + 1) as f64 * zone_blocks {
+                    self.bounds.push((number, leaf));
+                }
+                (self.counted, budget) = (self.counted + each, budget - 1);
+            }
+        }
+        self.next = (GroupId(u64::MAX), 0);
+        true
+    }
+}
+
+/// The zones that the disk can afford, unless their number is set.
+fn affordable(context: &DiskContext) -> usize {
+    let segment_blocks: u64 = context.config.geometry.segment_blocks();
+    let in_segments = |blocks: u64| usize::try_from(blocks.div_ceil(segment_blocks)).unwrap_or(usize::MAX);
+    let filled: usize = in_segments(context.live_blocks() + context.pager.index().bytes() / BLOCK_BYTES);
+    let garbage: usize = (context.segments.count() as usize).saturating_sub(filled + context.ledger.low() + HEADS);
+    let set: Option<usize> = context.config.limits.space.zones.map(|set| set as usize);
+    let most: usize = usize::try_from(segment_blocks.min(gathered_blocks_max(context)) / NAMES_PART)
+        .map_or(ZONES_MAX, |most| most.min(ZONES_MAX));
+    set.unwrap_or(garbage / GARBAGE_SEGMENTS).clamp(1, most)
+}

@@ -1,0 +1,109 @@
+//! Carries out the core's discards on a thread of their own. Before Linux 6.12, a ring cannot discard, and the system call blocks.
+//!
+//! The thread starts with the first discard. The disk's thread waits for it when it ends, so no discard outlives the lock on the disk.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use cairn_core::event::IoId;
+
+use crate::counters::Counters;
+use crate::disk::Disk;
+use crate::mailbox::{Mailbox, Request};
+
+/// `BLKDISCARD` of `linux/fs.h`.
+const DISCARD: libc::Ioctl = 0x1277;
+/// A device may take long to fail each of them.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+
+/// An offset from the start of the region, and a length.
+type Job = (IoId, [u64; 2]);
+
+/// All that the thread needs.
+struct Device {
+    file: File,
+    path: PathBuf,
+    /// Of the region.
+    start: u64,
+    mailbox: Arc<Mailbox>,
+    counters: Arc<Counters>,
+}
+
+/// See the module.
+pub(crate) struct Discards {
+    /// Until the thread has it.
+    device: Option<Device>,
+    thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
+}
+
+impl Discards {
+    pub(crate) fn new(disk: &Disk, mailbox: Arc<Mailbox>, counters: Arc<Counters>) -> io::Result<Self> {
+        let device: Device = Device {
+            file: disk.file().try_clone()?,
+            path: disk.path().to_owned(),
+            start: disk.start(),
+            mailbox,
+            counters,
+        };
+        Ok(Self {
+            device: Some(device),
+            thread: None,
+        })
+    }
+
+    /// Returns whether its end will come by the mailbox. If not, nothing is discarded.
+    pub(crate) fn discard(&mut self, io: IoId, offset: u64, length: u64) -> bool {
+        if let Some(device) = self.device.take() {
+            let (jobs, queue): (mpsc::Sender<Job>, mpsc::Receiver<Job>) = mpsc::channel();
+            let builder = std::thread::Builder::new().name("cairn-discard".to_owned());
+            match builder.spawn(move || device.work(&queue)) {
+                Ok(thread) => self.thread = Some((jobs, thread)),
+                Err(error) => tracing::warn!(%error, "freed space is not discarded: no thread can be started"),
+            }
+        }
+        let sent = self.thread.as_ref().map(|(jobs, _)| jobs.send((io, [offset, length])));
+        matches!(sent, Some(Ok(())))
+    }
+}
+
+impl Drop for Discards {
+    fn drop(&mut self) {
+        if let Some((jobs, thread)) = self.thread.take() {
+            drop(jobs);
+            // It calls nothing that panics.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Device {
+    fn work(&self, queue: &mpsc::Receiver<Job>) {
+        let mut failed_at: Option<Instant> = None;
+        for (io, [offset, length]) in queue {
+            if failed_at.is_none_or(|at| at.elapsed() >= RETRY_AFTER)
+                && let Err(error) = self.discard(self.start + offset, length)
+            {
+                failed_at = Some(Instant::now());
+                tracing::warn!(path = %self.path.display(), %error, "a discard has failed: the next ten minutes' are skipped");
+            }
+            // If the disk's thread has ended, nobody waits for it.
+            let _ = self.mailbox.post(Request::Discarded(io));
+        }
+    }
+
+    fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
+        let range: [u64; 2] = [offset, length];
+        // SAFETY: the descriptor is open, and the kernel reads two 64-bit integers from `range`.
+        if unsafe { libc::ioctl(self.file.as_raw_fd(), DISCARD, &raw const range) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        self.counters.disk_bytes_discarded.fetch_add(length, Ordering::Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! Long writes on an aged disk: address zones, the burst pool and its end, and discards.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply, Tag};
+use cairn_api::ids::GroupId;
+use cairn_core::config::SpaceSettings;
+use cairn_core::event::{Command, DeviceId, GroupSpec};
+use cairn_format::anchor::ANCHOR_OFFSETS;
+use cairn_format::segment::SegmentHeader;
+use cairn_format::superblock::Geometry;
+use cairn_history::rng::Rng;
+use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, read_bytes};
+use cairn_sim::disk::timing::DiskCaps;
+
+/// The unit of all writes. Long ones have four.
+const SLOT_BYTES: u64 = 32 << 10;
+const SEGMENT_BYTES: u64 = 2 << 20;
+const DEPTH: usize = 8;
+
+/// One node with one volume, and the byte that fills each of its slots.
+struct Aged {
+    cluster: Cluster,
+    spec: GroupSpec,
+    device: DeviceId,
+    values: Vec<u8>,
+    /// The slots that ageing has filled: 80% of the capacity.
+    filled: u64,
+    rng: Rng,
+}
+
+impl Aged {
+    fn new(segments: u64, space: SpaceSettings) -> Self {
+        let mut setup: Setup = Setup {
+            nodes: 1,
+            disk_bytes: segments * SEGMENT_BYTES,
+            segment_bytes: SEGMENT_BYTES,
+            disk_caps: DiskCaps {
+                bytes_per_s: 200 << 20,
+                ..DiskCaps::default()
+            },
+            ..Setup::new(78)
+        };
+        (setup.limits.space, setup.limits.scrub.bytes_per_s) = (space, 0);
+        let mut cluster: Cluster = Cluster::new(setup);
+        cluster.await_recovery();
+        let slots: u64 = cluster.space_of(0).capacity_blocks * 4096 / SLOT_BYTES;
+        let spec: GroupSpec = cluster.spec(GroupId::FIRST_VOLUME, slots * SLOT_BYTES / 4096, 1);
+        cluster.create(&spec);
+        let mut aged: Self = Self {
+            device: cluster.open(0, &spec),
+            cluster,
+            spec,
+            values: vec![0; slots.try_into().unwrap()],
+            filled: slots / 5 * 4,
+            rng: Rng::new(1),
+        };
+        let mut order: Vec<u64> = (0..aged.filled).collect();
+        order.sort_by_cached_key(|_| aged.rng.draw());
+        aged.write(order, 1);
+        aged.overwrite(aged.filled);
+        aged
+    }
+
+    fn overwrite(&mut self, count: u64) {
+        let slots: Vec<u64> = (0..count).map(|_| self.rng.below(self.filled)).collect();
+        self.write(slots, 1);
+    }
+
+    fn write_in_order(&mut self, slots: Range<u64>) -> u64 {
+        self.write((slots.start..slots.end - 3).step_by(4).collect(), 4)
+    }
+
+    /// Writes so many slots from each of these on. Returns the longest latency.
+    fn write(&mut self, firsts: Vec<u64>, length: u64) -> u64 {
+        let (mut in_flight, mut longest): (VecDeque<(Tag, u64)>, u64) = (VecDeque::new(), 0);
+        let mut firsts = firsts.into_iter();
+        loop {
+            for first in firsts.by_ref().take(DEPTH - in_flight.len()) {
+                let value: u8 = self.rng.between(1, 255).try_into().unwrap();
+                self.values[first.try_into().unwrap()..(first + length).try_into().unwrap()].fill(value);
+                let data: Bytes = vec![value; (length * SLOT_BYTES).try_into().unwrap()].into();
+                let offset: u64 = first * SLOT_BYTES;
+                let tag: Tag = self.cluster.submit(0, self.device, BlockOp::Write { offset, data });
+                in_flight.push_back((tag, self.cluster.now));
+            }
+            let Some((tag, since)) = in_flight.pop_front() else {
+                return longest;
+            };
+            let reply = loop {
+                match self.cluster.take_reply(0, self.device, tag) {
+                    Some(reply) => break reply,
+                    None => _ = self.cluster.step(),
+                }
+            };
+            assert_eq!(reply, Ok(BlockReply::Done));
+            longest = longest.max(self.cluster.now - since);
+        }
+    }
+
+    fn rest(&mut self) {
+        self.cluster.run(Duration::from_secs(4));
+    }
+
+    /// The blocks that garbage collection moves during the work.
+    fn moved_by(&mut self, work: impl FnOnce(&mut Self)) -> u64 {
+        let before: u64 = self.cluster.space.moved;
+        work(self);
+        self.cluster.space.moved - before
+    }
+
+    fn restart(&mut self) {
+        self.cluster.crash(0);
+        self.cluster.start(0);
+        self.cluster.await_recovery();
+        self.device = self.cluster.open(0, &self.spec);
+    }
+
+    fn verify(&mut self) {
+        for (slot, value) in (0..).zip(&self.values) {
+            let (offset, length): (u64, u32) = (slot * SLOT_BYTES, SLOT_BYTES.try_into().unwrap());
+            let found: Bytes = read_bytes(self.cluster.call(0, self.device, BlockOp::Read { offset, length }));
+            assert!(found == vec![*value; found.len()], "slot {slot}");
+        }
+    }
+}
+
+#[test]
+fn zones_halve_what_a_sequential_overwrite_makes_collection_move_also_after_a_restart() {
+    let [mixed, zoned]: [u64; 2] = [Some(1), None].map(|zones| {
+        let mut aged: Aged = Aged::new(
+            192,
+            SpaceSettings {
+                zones,
+                ..SpaceSettings::default()
+            },
+        );
+        aged.restart();
+        aged.rest();
+        let moved: u64 = aged.moved_by(|aged| {
+            aged.write_in_order(0..aged.filled / 2);
+            aged.rest();
+        });
+        aged.verify();
+        moved
+    });
+    assert!(zoned * 2 < mixed, "{zoned} blocks with zones, {mixed} without");
+}
+
+#[test]
+fn a_burst_spends_the_pool_which_slows_writers_near_its_end_and_fills_again_when_idle() {
+    let mut aged: Aged = Aged::new(256, SpaceSettings::default());
+    aged.rest();
+    // The pool has 18 segments, and collection leaves long writes alone down to 10.
+    let (end, burst): (u64, u64) = (aged.filled, 7 * SEGMENT_BYTES / SLOT_BYTES);
+    assert_eq!(aged.moved_by(|aged| _ = aged.write_in_order(end..end + burst)), 0);
+
+    let longest: u64 = aged.write_in_order(end + burst..end + 4 * burst);
+    // Eight writes take 5 ms on an idle disk, and up to 170 if they are refused at the end of the pool.
+    assert!(longest < 120 * MILLISECOND, "{longest}");
+    aged.rest();
+    let last: u64 = end + 4 * burst;
+    assert_eq!(aged.moved_by(|aged| _ = aged.write_in_order(last..last + burst)), 0);
+    aged.verify();
+}
+
+#[test]
+fn a_short_write_does_not_wait_with_a_bulk_writer_that_is_slowed() {
+    let mut aged: Aged = Aged::new(256, SpaceSettings::default());
+    let spec: GroupSpec = aged.cluster.spec(GroupId::FIRST_VOLUME.next(), 256, 1);
+    aged.cluster.create(&spec);
+    let database: DeviceId = aged.cluster.open(0, &spec);
+    let (end, mebibyte): (u64, u64) = (aged.filled + 16 * SEGMENT_BYTES / SLOT_BYTES, (1 << 20) / SLOT_BYTES);
+    aged.write_in_order(aged.filled..end);
+    let (mut commits, bulk_writes): (u64, u64) = (0, 24);
+    let write = |offset: u64, bytes: usize| BlockOp::Write {
+        offset,
+        data: vec![1; bytes].into(),
+    };
+    let mut in_flight: VecDeque<Tag> = VecDeque::new();
+    for number in 0..bulk_writes {
+        let bulk: BlockOp = write((end + number * mebibyte / 2) * SLOT_BYTES, 512 << 10);
+        in_flight.push_back(aged.cluster.submit(0, aged.device, bulk));
+        while in_flight.len() > 2 {
+            assert_eq!(aged.cluster.call(0, database, write(0, 4096)), Ok(BlockReply::Done));
+            commits += 1;
+            in_flight.retain(|tag| aged.cluster.take_reply(0, aged.device, *tag).is_none());
+        }
+    }
+    assert!(commits > 3 * bulk_writes, "{commits}");
+}
+
+#[test]
+fn during_an_upgrade_writers_leave_what_the_previous_release_reserves() {
+    let least_free = |keeps: bool| {
+        let mut aged: Aged = Aged::new(512, SpaceSettings::default());
+        aged.cluster.command(0, Command::KeepSpareSegments(keeps)).unwrap();
+        aged.rest();
+        let steps = (0..48)
+            .map(|number| aged.filled + number * 64)
+            .collect::<Vec<u64>>()
+            .into_iter();
+        let free = steps.map(|first| {
+            aged.write_in_order(first..first + 64);
+            aged.cluster.space_of(0).free
+        });
+        free.min().unwrap()
+    };
+    // That release takes writes down to 15 segments and a margin of 8.
+    let least: [u32; 2] = [false, true].map(least_free);
+    assert!(least[0] < 23 && least[1] >= 23, "{least:?}");
+}
+
+#[test]
+fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still_enough() {
+    let discards: SpaceSettings = SpaceSettings {
+        discards: true,
+        ..SpaceSettings::default()
+    };
+    let mut aged: Aged = Aged::new(64, discards);
+    for anchor in ANCHOR_OFFSETS {
+        aged.overwrite(aged.filled / 4);
+        let (before, length): (u64, u64) = (aged.cluster.nodes[0].disk.bytes_discarded, aged.filled * SLOT_BYTES);
+        assert_eq!(
+            aged.cluster.call(0, aged.device, BlockOp::Trim { offset: 0, length }),
+            Ok(BlockReply::Done)
+        );
+        aged.values.fill(0);
+        // A restart interrupts them.
+        aged.cluster.run_until(Duration::from_secs(30), |cluster| {
+            cluster.nodes[0].disk.bytes_discarded > before + length / 8
+        });
+        aged.restart();
+        aged.cluster.run(Duration::from_secs(30));
+        let discarded: u64 = aged.cluster.nodes[0].disk.bytes_discarded - before;
+        assert!(discarded > length * 3 / 4, "{discarded} of {length}");
+        aged.cluster.nodes[0].disk.rot(anchor + 100);
+        aged.restart();
+        aged.verify();
+        aged.write_in_order(0..aged.filled);
+    }
+    let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
+    for segment in 0..geometry.segment_count {
+        let header: Bytes = aged.cluster.nodes[0]
+            .disk
+            .read(geometry.segment_offset(segment), 4096)
+            .unwrap();
+        assert!(SegmentHeader::decode(&header).is_ok(), "segment {segment}");
+    }
+}
