@@ -37,7 +37,8 @@ impl Payload {
     }
 
     fn holds(&self, buffer: &Bytes) -> bool {
-        self.0.as_ptr_range().contains(&buffer.as_ptr())
+        // Garbage collection writes copies.
+        self.0.as_ptr_range().contains(&buffer.as_ptr()) || self.0.starts_with(buffer)
     }
 }
 
@@ -99,6 +100,7 @@ pub struct MemoryDisk {
     kinds: Vec<HeadKind>,
     written: Written,
     read_bytes: u64,
+    requests: u64,
 }
 
 impl MemoryDisk {
@@ -122,6 +124,7 @@ impl MemoryDisk {
             kinds: vec![HeadKind::Hot; geometry.segment_count as usize],
             written: Written::default(),
             read_bytes: 0,
+            requests: 0,
         }
     }
 
@@ -133,6 +136,11 @@ impl MemoryDisk {
     /// What was written so far.
     pub const fn written(&self) -> Written {
         self.written
+    }
+
+    /// Reads and writes so far.
+    pub const fn requests(&self) -> u64 {
+        self.requests
     }
 
     fn has_payload(&self, block: u64) -> bool {
@@ -207,6 +215,7 @@ impl Disk for MemoryDisk {
     }
 
     fn write(&mut self, offset: u64, buffers: &[Bytes]) {
+        self.requests += 1;
         let segment = self.geometry.segment_of(offset).map(|segment| segment as usize);
         if let (Some(segment), Some(first)) = (segment, buffers.first())
             && self.geometry.segment_offset(u32::try_from(segment).expect("a segment")) == offset
@@ -239,6 +248,7 @@ impl Disk for MemoryDisk {
 
     fn read(&mut self, offset: u64, length: u32) -> Bytes {
         self.read_bytes += u64::from(length);
+        self.requests += 1;
         let length = length as usize;
         let first = offset / BLOCK_U64;
         let blocks = first..first + (length / BLOCK) as u64;

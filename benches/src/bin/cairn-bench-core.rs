@@ -11,7 +11,7 @@
 use std::path::Path;
 use std::process::{self, Command};
 
-use cairn_benches::large;
+use cairn_benches::large::{self, collected};
 use cairn_benches::map::{self, Layout};
 use cairn_benches::paging;
 use cairn_benches::pattern::Pattern;
@@ -25,7 +25,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  map sequential|scattered BLOCKS,... DIR\n  \
                      volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large|turns DISK_BYTES MAP_BYTES FILE\n  \
-                     format FILE DISK_BYTES\n  age FILE BLOCKS MAP_BYTES VICTIMS";
+                     format FILE DISK_BYTES\n  age FILE BLOCKS MAP_BYTES VICTIMS\n  \
+                     collected uniform|database SEGMENTS FILL_PERCENT";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -68,6 +69,13 @@ fn main() {
                 instrument,
                 long_turn,
             );
+        }
+        ["collected", name @ ("uniform" | "database"), segments, fill_percent] => {
+            let pattern: collected::Pattern = match *name {
+                "uniform" => collected::Pattern::Uniform,
+                _ => collected::Pattern::Database,
+            };
+            show(collected::measure(pattern, number(segments), number(fill_percent)));
         }
         ["format", file, disk_bytes] => large::sparse::format(Path::new(file), number(disk_bytes)),
         ["age", file, blocks, map_bytes_max, victims] => {

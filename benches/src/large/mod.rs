@@ -7,6 +7,7 @@
 //! One thing is younger than on a real disk: no index segment is sparse yet, so no page is written only to empty one.
 
 mod checkpoint;
+pub mod collected;
 mod disk;
 mod layout;
 pub mod sparse;

@@ -1,6 +1,8 @@
-//! The section `large`: disks of a terabyte and more that are 80% full and aged, as a [`model`] and under a real [`engine`].
+//! The section `large`: disks of a terabyte and more that are 80% full and aged, as a [`model`] and under a real [`engine`], and a
+//! smaller one that garbage collection has aged itself ([`collected`]).
 
 mod cluster;
+mod collected;
 mod engine;
 mod model;
 
@@ -25,23 +27,29 @@ pub(in crate::bench) struct LargeOptions {
     /// That load's limit for writes, and for reads. The sparse file grows by about 15 KiB with each write.
     #[arg(long, value_name = "IOPS", default_value_t = 500, requires = "suite", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     load_iops: u32,
+    /// How full the disk is that garbage collection ages, in percent of its capacity.
+    #[arg(long, value_name = "PERCENT,...", value_delimiter = ',', default_value = "80", requires = "suite", value_parser = clap::value_parser!(u64).range(10..=90))]
+    fill_percent: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
     /// The core on modelled disks.
     Model,
+    /// The core on a disk that its garbage collection has aged.
+    Collected,
     /// A real engine on a sparse file of 1 TiB.
     Engine,
 }
 
 pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
-    let mut reports: Vec<Report> = Vec::new();
-    if stage.large.part != Some(Part::Engine) {
-        reports.push(model::run(stage)?);
-    }
-    if stage.large.part != Some(Part::Model) {
-        reports.push(engine::run(stage)?);
-    }
-    Ok(reports)
+    let parts = Part::value_variants().iter();
+    let chosen = parts.filter(|part| stage.large.part.is_none_or(|only| only == **part));
+    chosen
+        .map(|part| match part {
+            Part::Model => model::run(stage),
+            Part::Collected => collected::run(stage),
+            Part::Engine => engine::run(stage),
+        })
+        .collect()
 }
