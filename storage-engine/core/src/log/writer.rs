@@ -253,7 +253,8 @@ impl LogWriter {
     /// held one of their own group.
     pub(crate) fn limit_payload(&mut self, frames: usize, exempt: &[GroupId]) {
         self.payload_frames = frames;
-        exempt.clone_into(&mut self.exempt);
+        self.exempt.clear();
+        self.exempt.extend_from_slice(exempt);
     }
 
     /// Returns whether the next record may go although payload is held.

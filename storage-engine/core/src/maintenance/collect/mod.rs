@@ -180,7 +180,19 @@ impl Collector {
     }
 
     /// Begins what is due: goes on until something is under way, since nothing else might wake the core up.
+    #[inline]
     pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &mut Groups) {
+        // Every turn asks, and most have nothing to do.
+        if self.victim.is_some()
+            || context.log.free_segments_count() < context.ledger.low()
+            || context.defrag.first().is_some()
+            || context.ledger.has_surplus()
+        {
+            self.work(context, groups);
+        }
+    }
+
+    fn work(&mut self, context: &mut DiskContext, groups: &mut Groups) {
         self.place(context, groups);
         while context.now >= self.next && context.log.is_open() && self.step_on(context, groups) {}
         let is_working: bool = context.now >= self.next && self.victim.is_some() && !self.is_ordering();
