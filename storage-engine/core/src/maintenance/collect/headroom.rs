@@ -40,7 +40,7 @@ impl Headroom {
     pub(super) fn of(context: &DiskContext) -> Self {
         let (needed, low): (usize, usize) = (context.ledger.pool_end(), context.ledger.low());
         let in_log: f64 = context.log.room_blocks() as f64 / context.config.geometry.segment_blocks() as f64;
-        // A write that waits for space has not been served, and may be the only one.
+        // Writers that are short of space have no pool left to spend.
         let is_pressed: bool = context.is_pressed();
         Self {
             pool: low.saturating_sub(needed).max(1) as f64,
