@@ -134,10 +134,18 @@ impl SpaceSettings {
     /// Beyond what writers must find free, the burst pool: the spare segments, and a sixteenth of a small disk, at least 2 segments, or
     /// a hundredth of a large one. What is kept free cannot hold garbage, and so makes collection move more.
     pub fn free_segments_low(&self, geometry: &Geometry) -> usize {
-        let needed = needed_segments(geometry) + spare_segments(geometry);
-        let set = self.free_segments_low.map(|set| set as usize);
-        let count: usize = geometry.segment_count as usize;
-        set.unwrap_or(needed + (count / 16).clamp(2, 256).max(count / 100))
+        self.low_with(geometry, (geometry.segment_count as usize / 16).clamp(2, 256))
+    }
+
+    /// The same for a disk that is nearly full, and so needs the room for garbage: a hundredth, however small it is.
+    pub(crate) fn free_segments_low_min(&self, geometry: &Geometry) -> usize {
+        self.low_with(geometry, 2)
+    }
+
+    fn low_with(&self, geometry: &Geometry, segments: usize) -> usize {
+        let needed: usize = needed_segments(geometry) + spare_segments(geometry);
+        let set: Option<usize> = self.free_segments_low.map(|set| set as usize);
+        set.unwrap_or(needed + segments.max(geometry.segment_count as usize / 100))
     }
 }
 

@@ -644,6 +644,7 @@ impl Running {
                 .fit_frames_to(self.context.latency.efficient_write_bytes() * u64::from(is_bulk_only));
             self.space.tick(&mut self.context);
             self.context.ledger.tick(self.context.now);
+            self.context.fit_pool();
             self.context.throttle.tick(self.context.now);
             self.context.expire_background_reads();
         }

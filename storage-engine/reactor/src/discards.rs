@@ -35,6 +35,20 @@ struct Device {
     counters: Arc<Counters>,
 }
 
+/// When a discard has last failed.
+#[derive(Default)]
+struct Retry(Option<Instant>);
+
+impl Retry {
+    /// Skips `discard` for a while after one has failed.
+    fn run(&mut self, now: impl Fn() -> Instant, discard: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.0.is_some_and(|failed| now() < failed + RETRY_AFTER) {
+            return Ok(());
+        }
+        discard().inspect_err(|_| self.0 = Some(now()))
+    }
+}
+
 /// See the module.
 pub(crate) struct Discards {
     /// Until the thread has it.
@@ -84,12 +98,9 @@ impl Drop for Discards {
 
 impl Device {
     fn work(&self, queue: &mpsc::Receiver<Job>) {
-        let mut failed_at: Option<Instant> = None;
+        let mut retry: Retry = Retry::default();
         for (io, [offset, length]) in queue {
-            if failed_at.is_none_or(|at| at.elapsed() >= RETRY_AFTER)
-                && let Err(error) = self.discard(self.start + offset, length)
-            {
-                failed_at = Some(Instant::now());
+            if let Err(error) = retry.run(Instant::now, || self.discard(self.start + offset, length)) {
                 tracing::warn!(path = %self.path.display(), %error, "a discard has failed: the next ten minutes' are skipped");
             }
             // If the disk's thread has ended, nobody waits for it.
@@ -105,5 +116,23 @@ impl Device {
         }
         self.counters.disk_bytes_discarded.fetch_add(length, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_failure_the_device_is_asked_again_only_ten_minutes_later() {
+        let (mut retry, start): (Retry, Instant) = (Retry::default(), Instant::now());
+        let is_asked_at = |seconds: u64| {
+            let now = || start + Duration::from_secs(seconds);
+            retry.run(now, || Err(io::ErrorKind::TimedOut.into())).is_err()
+        };
+        assert_eq!(
+            [0, 1, 599, 600, 601].map(is_asked_at),
+            [true, false, false, true, false]
+        );
     }
 }

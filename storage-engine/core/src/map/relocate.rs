@@ -14,7 +14,7 @@ use super::chain::NOW;
 use super::layer::{LeafId, Owner};
 use super::leaf::{Content, Leaf};
 use super::volume::place;
-use super::{BlockMap, DiskBlock};
+use super::{BlockMap, DiskBlock, Touching};
 use crate::mutation::mutated;
 
 impl BlockMap {
@@ -85,6 +85,17 @@ impl BlockMap {
                 stored.patch.set(moved);
             });
         true
+    }
+
+    /// The evicted leaves to load next for [`Self::relocate`]. Most blocks are the head's, so the deltas are loaded only once it is known
+    /// that this one is not. Otherwise each move would read a page for each snapshot.
+    pub(crate) fn evicted_for_move(&self, lba: Lba, old: DiskBlock) -> Missing {
+        let (number, slot): (u64, usize) = place(lba.0);
+        match self.look(|map| map.head_leaf(number).and_then(|leaf| block_in(leaf, slot))) {
+            Err(head) => head,
+            Ok(block) if block == Some(old) => Missing::new(),
+            Ok(_) => self.evicted_for(Touching::All, lba.0..lba.0.saturating_add(1)),
+        }
     }
 
     /// Notes that the data of a block, at `lba` of the volume or of one of its snapshots, is at `new` instead of `old`. Says

@@ -45,8 +45,6 @@ pub use export::checksums_of;
 pub const MICROSECOND: u64 = 1_000;
 pub const MILLISECOND: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000_000_000;
-/// Most discards take far less.
-const DISCARD_TIME_MAX: u64 = 500 * MILLISECOND;
 
 /// How soon a stalled operation ends after its disk has healed.
 const STALL_CHECK: u64 = 100 * MILLISECOND;
@@ -63,6 +61,8 @@ pub struct Setup {
     /// Nanoseconds a disk write takes, from and to.
     pub write_latency: (u64, u64),
     pub read_latency: (u64, u64),
+    /// Each discard takes such a time, halved up to seven times.
+    pub discard_latency: (u64, u64),
     pub disk_caps: DiskCaps,
     /// What a node sends over all its links; `None` for any amount at once.
     pub card_bytes_per_s: Option<u64>,
@@ -88,6 +88,7 @@ impl Setup {
             },
             write_latency: (60 * MICROSECOND, 900 * MICROSECOND),
             read_latency: (40 * MICROSECOND, 300 * MICROSECOND),
+            discard_latency: (0, 500 * MILLISECOND),
             disk_caps: DiskCaps::default(),
             card_bytes_per_s: None,
             ignores_grants: false,
@@ -483,7 +484,8 @@ impl Cluster {
             }
             Effect::Discard { io, offset, length } => {
                 self.nodes[number].disk.discard(io, offset, length);
-                let latency: u64 = self.rng.between(0, DISCARD_TIME_MAX) >> self.rng.below(8);
+                let (from, to): (u64, u64) = self.setup.discard_latency;
+                let latency: u64 = self.rng.between(from, to) >> self.rng.below(8);
                 self.plan(self.now + latency, Happening::Written { node: number, life, io });
             }
             Effect::Read { io, offset, length } => {

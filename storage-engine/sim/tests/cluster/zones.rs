@@ -8,12 +8,13 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::config::SpaceSettings;
-use cairn_core::event::{Command, DeviceId, GroupSpec};
+use cairn_core::event::{Command, DeviceId, GroupSpec, IoId};
 use cairn_format::anchor::ANCHOR_OFFSETS;
-use cairn_format::segment::SegmentHeader;
+use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::Geometry;
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, Setup, read_bytes};
+use cairn_sim::disk::SimDisk;
 use cairn_sim::disk::timing::DiskCaps;
 
 /// The unit of all writes. Long ones have four.
@@ -117,6 +118,21 @@ impl Aged {
         self.cluster.start(0);
         self.cluster.await_recovery();
         self.device = self.cluster.open(0, &self.spec);
+    }
+
+    /// The segment in which the log ends.
+    fn log_segment(&self) -> u32 {
+        let geometry: Geometry = self.cluster.nodes[0].config.geometry;
+        let headers = (0..geometry.segment_count).filter_map(|segment| {
+            let block: Bytes = self.cluster.nodes[0]
+                .disk
+                .read(geometry.segment_offset(segment), 4096)
+                .ok()?;
+            SegmentHeader::decode(&block)
+                .ok()
+                .filter(|header| header.head == HeadKind::Hot)
+        });
+        headers.max_by_key(|header| header.first_sequence).unwrap().segment
     }
 
     fn verify(&mut self) {
@@ -250,4 +266,85 @@ fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still
             .unwrap();
         assert!(SegmentHeader::decode(&header).is_ok(), "segment {segment}");
     }
+}
+
+#[test]
+fn the_log_passes_over_a_hung_discard_and_a_start_still_notices_a_lost_header_write_behind_it() {
+    // With so long a log, nothing else causes a checkpoint.
+    let discards: SpaceSettings = SpaceSettings {
+        discards: true,
+        window_segments_max: Some(96),
+        ..SpaceSettings::default()
+    };
+    let mut aged: Aged = Aged::new(96, discards);
+    let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
+    let (hour, length): (u64, u64) = (3_600_000 * MILLISECOND, aged.filled * SLOT_BYTES);
+    aged.cluster.setup.discard_latency = (1000 * hour, 1000 * hour);
+    aged.cluster
+        .call(0, aged.device, BlockOp::Trim { offset: 0, length })
+        .unwrap();
+    aged.cluster.run(Duration::from_secs(30));
+    let is_hung = |segment: &u32| {
+        aged.cluster.nodes[0]
+            .disk
+            .is_writing(geometry.segment_end(*segment) - 1)
+    };
+    let hung: u32 = (0..geometry.segment_count).find(is_hung).unwrap();
+    let ahead = |aged: &Aged| (hung + geometry.segment_count - aged.log_segment()) % geometry.segment_count;
+    let header_of = |segment: u32| {
+        aged.cluster.nodes[0]
+            .disk
+            .read(geometry.segment_offset(segment), 4096)
+            .unwrap()
+    };
+    let old_headers: Vec<Bytes> = (0..geometry.segment_count).map(header_of).collect();
+    let mut before: u32 = ahead(&aged);
+    while ahead(&aged) <= before {
+        before = ahead(&aged);
+        aged.write((0..4).collect(), 1);
+    }
+    aged.write((0..16).collect(), 1);
+
+    let lost: u32 = aged.log_segment();
+    aged.cluster.crash(0);
+    let disk: &mut SimDisk = &mut aged.cluster.nodes[0].disk;
+    disk.submit(
+        IoId(0),
+        geometry.segment_offset(lost),
+        vec![old_headers[lost as usize].clone()],
+    );
+    disk.complete_all(&mut aged.rng);
+    disk.was_harmed = true;
+    aged.cluster.start(0);
+    aged.cluster.run(Duration::from_secs(2));
+    assert!(
+        aged.cluster.nodes[0].failure.is_some(),
+        "acknowledged writes were dropped in silence"
+    );
+}
+
+#[test]
+fn a_disk_that_fills_up_shrinks_its_pool_and_so_moves_less_but_not_during_an_upgrade() {
+    let [fixed, shrunk]: [u64; 2] = [true, false].map(|is_upgrading| {
+        let mut aged: Aged = Aged::new(256, SpaceSettings::default());
+        aged.cluster
+            .command(0, Command::KeepSpareSegments(is_upgrading))
+            .unwrap();
+        let full: u64 = aged.filled * 6 / 5 / 4 * 4;
+        aged.write_in_order(aged.filled..full);
+        aged.filled = full;
+        aged.rest();
+        let moved: u64 = aged.moved_by(|aged| {
+            for _ in 0..8 {
+                aged.overwrite(128);
+                aged.rest();
+            }
+        });
+        aged.verify();
+        moved
+    });
+    assert!(
+        shrunk * 4 < fixed * 3,
+        "{shrunk} blocks with the smaller pool, {fixed} without"
+    );
 }

@@ -22,7 +22,7 @@ use cairn_api::units::BLOCK_BYTES;
 use super::waiters::{Demand, Waiters};
 use super::writers::Writers;
 use crate::capacity::{
-    LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
+    HEADS, LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
     reserve_segments, spare_segments,
 };
 use crate::config::CoreConfig;
@@ -35,6 +35,8 @@ const ALLOWANCE_BYTES: u64 = 21;
 pub(crate) const INDEX_CHARGE: u64 = 5;
 /// A replica that its quorum needs may exceed the capacity by this part, as a divisor: half of what that leaves for garbage.
 const OVERDRAFT_PART: u64 = 32;
+/// The burst pool takes at most this part, as a divisor, of the segments that neither live data nor the reserve needs.
+const POOL_PART: usize = 3;
 
 /// How what a state transfer is charged differs from what its map has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -54,7 +56,9 @@ pub(crate) struct Ledger {
     allowance_bytes: u64,
     reserve: usize,
     needed: usize,
+    /// It follows the live data, within its range.
     low: usize,
+    low_range: (usize, usize),
     /// By so many segments the reserve may grow at the pool's expense.
     spare: usize,
     keeps_spare: bool,
@@ -76,6 +80,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     pub(crate) fn new(config: &CoreConfig) -> Self {
         let geometry = &config.geometry;
+        let low: usize = config.limits.space.free_segments_low(geometry);
         Self {
             capacity_blocks: capacity_blocks(geometry),
             margin_blocks: margin_blocks(geometry),
@@ -83,7 +88,8 @@ impl Ledger {
             allowance_bytes: (capacity_blocks(geometry) * ALLOWANCE_BYTES).max(geometry.segment_size / 4),
             reserve: reserve_segments(geometry),
             needed: needed_segments(geometry),
-            low: config.limits.space.free_segments_low(geometry),
+            low,
+            low_range: (config.limits.space.free_segments_low_min(geometry), low),
             spare: spare_segments(geometry),
             keeps_spare: false,
             checkpoint: 0,
@@ -189,8 +195,26 @@ impl DiskContext {
         let (new, ledger): (Ledger, &mut Ledger) = (Ledger::new(&self.config), &mut self.ledger);
         (ledger.capacity_blocks, ledger.margin_blocks) = (new.capacity_blocks, new.margin_blocks);
         (ledger.allowance_bytes, ledger.reserve) = (new.allowance_bytes, new.reserve);
-        (ledger.needed, ledger.low, ledger.spare) = (new.needed, new.low, new.spare);
+        (ledger.needed, ledger.low_range, ledger.spare) = (new.needed, new.low_range, new.spare);
+        self.fit_pool();
         self.fund_checkpoint(self.ledger.checkpoint, self.ledger.checkpoint_max);
+    }
+
+    /// Shrinks the burst pool of a disk that fills up. A free segment holds no garbage, and the less garbage there is, the more garbage
+    /// collection must move. During an upgrade the pool ends earlier, so it keeps its size.
+    pub(crate) fn fit_pool(&mut self) {
+        let unfilled: usize = self.unfilled_segments().saturating_sub(self.ledger.needed);
+        let (least, most): (usize, usize) = self.ledger.low_range;
+        let least: usize = if self.ledger.keeps_spare { most } else { least };
+        self.ledger.low = (self.ledger.needed + unfilled / POOL_PART).clamp(least, most);
+    }
+
+    /// The segments that could be free or all garbage, if the live blocks and the maps were packed.
+    pub(crate) fn unfilled_segments(&self) -> usize {
+        let blocks: u64 = self.live_blocks() + self.pager.index().bytes() / BLOCK_BYTES;
+        let filled: u64 = blocks.div_ceil(self.config.geometry.segment_blocks());
+        (self.segments.count() as usize)
+            .saturating_sub(usize::try_from(filled).unwrap_or(usize::MAX).saturating_add(HEADS))
     }
 
     /// Sets `segments` aside for the checkpoint in progress, or else the next one. One that begins a segment would take `segments_max`.
@@ -215,6 +239,11 @@ impl DiskContext {
         let is_empty = |segment: &&u32| self.segments.live_in(**segment) == 0;
         let open: usize = self.checkpoint_needs.cold_segments().iter().filter(is_empty).count();
         self.segments.without_life_count() + self.segments.dead_count() - open
+    }
+
+    /// Those, and the free ones.
+    pub(crate) fn available_segments(&self) -> usize {
+        self.log.free_segments_count() + self.dying_segments()
     }
 
     /// Whether writers wait for free segments, or are about to.

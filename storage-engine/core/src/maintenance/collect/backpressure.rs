@@ -82,8 +82,28 @@ impl Backpressure {
             if writes.len() == frames {
                 return;
             }
-            let cost: Duration = Duration::from_secs_f64((queued - log.queued_bytes()) as f64 / rate);
-            self.paid_until = self.paid_until.max(*now).after(cost).min(now.after(QUEUE_TIME_MAX));
+            self.charge(*now, queued - log.queued_bytes(), rate);
         }
+    }
+
+    /// Light writers are charged without being held, so the debt needs a limit of its own.
+    fn charge(&mut self, now: Timestamp, bytes: u64, rate: f64) {
+        let cost: Duration = Duration::from_secs_f64(bytes as f64 / rate);
+        self.paid_until = self.paid_until.max(now).after(cost).min(now.after(QUEUE_TIME_MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn charges_add_up_but_never_to_a_wait_that_could_time_out() {
+        let (mut backpressure, now): (Backpressure, Timestamp) = (Backpressure::default(), Timestamp::from_nanos(7));
+        let mut wait_after = |frames: u32| {
+            (0..frames).for_each(|_| backpressure.charge(now, 256 << 10, RATE_MIN));
+            backpressure.resumes().since(now).as_millis()
+        };
+        assert_eq!([1, 1, 1000].map(&mut wait_after), [124, 249, 499]);
     }
 }

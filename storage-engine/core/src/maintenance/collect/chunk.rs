@@ -10,7 +10,7 @@ use cairn_format::chunk::{self, ChunkInfo, ChunkKind, chunk_blocks};
 use cairn_format::frame::MovedRun;
 use cairn_format::moved::{self, MovedBlocks, Stamp};
 
-use super::leaves::{Groups, is_awaited, load_for};
+use super::leaves::{Groups, Need};
 use crate::disk::DiskContext;
 use crate::disk::space::head::Head;
 use crate::event::IoId;
@@ -83,7 +83,7 @@ impl Chunk {
 
     /// Once it is durable, changes the maps as far as their leaves are here. Returns the blocks that were moved.
     pub(super) fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) -> u64 {
-        let is_next_awaited = |(first, _): &(Moving, u64)| is_awaited(context, groups, &first.named());
+        let is_next_awaited = |(first, _): &(Moving, u64)| Need::Move.is_awaited(context, groups, &first.named());
         if self.write.is_some() || self.blocks.front().is_some_and(is_next_awaited) {
             return 0;
         }
@@ -106,7 +106,7 @@ impl Chunk {
                     }
                     note_moved(runs.entry(moving.group).or_default(), moving, *new);
                 }
-                Err(_) => load_for(context, groups, &moving.named()),
+                Err(_) => Need::Move.load(context, groups, &moving.named()),
             }
             is_moved.is_err()
         });

@@ -44,7 +44,7 @@ impl Headroom {
         let is_pressed: bool = context.is_pressed();
         Self {
             pool: low.saturating_sub(needed).max(1) as f64,
-            left: (context.log.free_segments_count() + context.dying_segments()) as f64 + in_log - needed as f64,
+            left: context.available_segments() as f64 + in_log - needed as f64,
             is_idle: !context.throttle.has_clients(context.now),
             is_streaming: context.ledger.writers().is_streaming() && !is_pressed,
         }

@@ -3,31 +3,45 @@
 use std::collections::BTreeMap;
 
 use cairn_api::ids::GroupId;
+use cairn_api::units::Lba;
 
 use crate::disk::DiskContext;
 use crate::group::{Group, Named};
-use crate::map::{Missing, Touching};
+use crate::map::{DiskBlock, Missing, Touching};
 
 pub(super) type Groups = BTreeMap<GroupId, Group>;
 
-fn evicted_for(group: &Group, named: &Named) -> Missing {
-    group
-        .map()
-        .evicted_for(Touching::All, named.lba..named.lba.saturating_add(1))
+/// What leaves are needed for.
+#[derive(Clone, Copy)]
+pub(super) enum Need {
+    /// To learn whether a block is live. All leaves of its address are loaded, so that the bitmap can learn of its neighbours.
+    Liveness,
+    Move,
 }
 
-/// Whether the blocks after this one need no look in this turn: its leaves are being read, and theirs will stay in memory meanwhile. To go
-/// through all in each turn would cost their number squared.
-pub(super) fn is_awaited(context: &DiskContext, groups: &Groups, first: &Named) -> bool {
-    groups.get(&first.group).is_some_and(|group| {
-        let missing: Missing = evicted_for(group, first);
-        !missing.is_empty() && context.pager.is_amply_reading(first.group, &missing)
-    })
-}
+impl Need {
+    fn evicted(self, group: &Group, named: &Named) -> Missing {
+        match self {
+            Self::Liveness => group
+                .map()
+                .evicted_for(Touching::All, named.lba..named.lba.saturating_add(1)),
+            Self::Move => group.map().evicted_for_move(Lba(named.lba), DiskBlock(named.block)),
+        }
+    }
 
-/// Asks for the evicted leaves of a block's address.
-pub(super) fn load_for(context: &mut DiskContext, groups: &Groups, named: &Named) {
-    if let Some(group) = groups.get(&named.group) {
-        context.load(named.group, group.map(), evicted_for(group, named));
+    /// Whether the blocks after this one need no look in this turn: its leaves are being read, and theirs will stay in memory meanwhile. To
+    /// go through all in each turn would cost their number squared.
+    pub(super) fn is_awaited(self, context: &DiskContext, groups: &Groups, first: &Named) -> bool {
+        groups.get(&first.group).is_some_and(|group| {
+            let missing: Missing = self.evicted(group, first);
+            !missing.is_empty() && context.pager.is_amply_reading(first.group, &missing)
+        })
+    }
+
+    /// Asks for the evicted leaves of a block.
+    pub(super) fn load(self, context: &mut DiskContext, groups: &Groups, named: &Named) {
+        if let Some(group) = groups.get(&named.group) {
+            context.load(named.group, group.map(), self.evicted(group, named));
+        }
     }
 }

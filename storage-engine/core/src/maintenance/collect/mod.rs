@@ -141,13 +141,13 @@ impl Collector {
     }
 
     /// When a pause ends.
-    pub(crate) const fn next_deadline(&self) -> Option<Timestamp> {
-        Some(self.next)
+    pub(crate) const fn resumes(&self) -> Timestamp {
+        self.next
     }
 
     /// When payload that is held back may go to the log.
-    pub(crate) fn log_deadline(&self) -> Option<Timestamp> {
-        Some(self.backpressure.resumes())
+    pub(crate) const fn log_resumes(&self) -> Timestamp {
+        self.backpressure.resumes()
     }
 
     /// Composes the log's next frames. Writers are slowed only while that gives time to a victim.
@@ -292,7 +292,7 @@ impl Collector {
 
     /// Chooses a victim: a segment that is worth it if free ones are few, else what is to be put in order.
     fn choose(&mut self, context: &mut DiskContext, groups: &Groups) {
-        if context.log.free_segments_count() + context.dying_segments() >= context.ledger.low() {
+        if context.available_segments() >= context.ledger.low() {
             let room = |context: &DiskContext, group: GroupId, lba: u64| {
                 let target: Option<Target> = self.heads.target(context, self.zones.of(group, lba), 1);
                 target.map_or(0, |target| target.blocks_max)
@@ -330,7 +330,7 @@ impl Collector {
                 self.heads.is_open(segment) || is_excluded(segment) || context.is_poor_victim(segment)
             })
         };
-        let available: usize = context.log.free_segments_count() + context.dying_segments();
+        let available: usize = context.available_segments();
         let is_short: bool = self.unfinished.has_damaged()
             && (available < context.ledger.reserve()
                 || (context.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));

@@ -24,7 +24,7 @@ use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::batches::Batches;
 use super::control::{Control, Readable};
 use super::headroom::Headroom;
-use super::leaves::{Groups, is_awaited, load_for};
+use super::leaves::{Groups, Need};
 use super::unfinished::Patience;
 use super::zones::Zones;
 use crate::disk::repair::Consumer;
@@ -410,11 +410,11 @@ impl Victim {
         if self
             .named
             .front()
-            .is_some_and(|first| !is_awaited(context, groups, first))
+            .is_some_and(|first| !Need::Liveness.is_awaited(context, groups, first))
         {
             for named in &self.named {
                 if named.needs_leaves(context.segments.bitmap()) {
-                    load_for(context, groups, named);
+                    Need::Liveness.load(context, groups, named);
                 }
             }
         }

@@ -5,11 +5,9 @@
 //! maps' leaves finds about the same bounds after a start.
 
 use cairn_api::ids::GroupId;
-use cairn_api::units::BLOCK_BYTES;
 
 use super::batches::gathered_blocks_max;
 use super::leaves::Groups;
-use crate::capacity::HEADS;
 use crate::disk::DiskContext;
 use crate::map::LEAF_SLOTS;
 
@@ -129,9 +127,7 @@ impl Census {
 /// The zones that the disk can afford, unless their number is set.
 fn affordable(context: &DiskContext) -> usize {
     let segment_blocks: u64 = context.config.geometry.segment_blocks();
-    let in_segments = |blocks: u64| usize::try_from(blocks.div_ceil(segment_blocks)).unwrap_or(usize::MAX);
-    let filled: usize = in_segments(context.live_blocks() + context.pager.index().bytes() / BLOCK_BYTES);
-    let garbage: usize = (context.segments.count() as usize).saturating_sub(filled + context.ledger.low() + HEADS);
+    let garbage: usize = context.unfilled_segments().saturating_sub(context.ledger.low());
     let set: Option<usize> = context.config.limits.space.zones.map(|set| set as usize);
     let most: usize = usize::try_from(segment_blocks.min(gathered_blocks_max(context)) / NAMES_PART)
         .map_or(ZONES_MAX, |most| most.min(ZONES_MAX));

@@ -280,12 +280,18 @@ impl Pair {
         if named.is_empty() {
             return;
         }
-        let (block, (lba, _, _)) = named.iter().nth(nth % named.len()).unwrap();
+        let (block, (lba, _, owner)) = named.iter().nth(nth % named.len()).unwrap();
         let (old, new) = (DiskBlock(*block), DiskBlock(self.next_block));
         self.next_block += 1;
         self.evict();
-        while let Err(missing) = self.map.relocate(Lba(*lba), old, new) {
+        while self.map.relocate(Lba(*lba), old, new).is_err() {
+            let missing: Missing = self.map.evicted_for_move(Lba(*lba), old);
             assert!(!missing.is_empty());
+            let is_head_only: bool = missing.iter().all(|leaf| leaf.owner == Owner::Head);
+            assert!(
+                is_head_only || *owner != Owner::Head,
+                "a snapshot's page is read in vain"
+            );
             self.load(missing);
         }
         assert!(self.live.remove(&old.0) && self.live.insert(new.0));
