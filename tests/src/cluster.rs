@@ -538,6 +538,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         flatten_rate: None,
         buffers: options.buffers,
         map_memory: None,
+        scrub_rate: None,
         lost_after_s: options.lost_after_s,
         balance_after_s: options.balance_after_s,
         zone: options.zones.get(index).copied(),

@@ -65,8 +65,10 @@ pub struct Config {
     pub flatten_rate: Option<&'static str>,
     /// The I/O buffers of each disk, if not the default.
     pub buffers: Option<&'static str>,
-    /// How much memory the maps of each disk take, if that is not to be as much as usual.
-    pub map_memory: Option<&'static str>,
+    /// How many bytes of memory the maps of each disk take, if that is not to be as much as usual.
+    pub map_memory: Option<u64>,
+    /// How fast each disk is scrubbed, if not at the usual rate.
+    pub scrub_rate: Option<&'static str>,
     /// After how many seconds a missing disk is lost, if that is not to be as usual.
     pub lost_after_s: Option<u64>,
     /// After how long disks are balanced, if not as usual.
@@ -208,8 +210,11 @@ impl Config {
             if let Some(buffers) = self.buffers {
                 writeln!(out, "memory = {buffers:?}")?;
             }
-            if let Some(memory) = self.map_memory {
-                writeln!(out, "map_memory = {memory:?}")?;
+            if let Some(bytes) = self.map_memory {
+                writeln!(out, "map_memory = \"{bytes}\"")?;
+            }
+            if let Some(rate) = self.scrub_rate {
+                writeln!(out, "scrub_rate = {rate:?}")?;
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cairn_support::progress;
 
-use super::peers::{self, Ceph, Longhorn, Peer};
+use super::peers::{self, Ceph, Hosts, Longhorn, Peer, Shape};
 use super::report::Row;
 use super::workload::{FRESH, Schedule, Workload};
 use super::{Options, REGION_BYTES, overlap, own, write_file};
@@ -40,16 +40,19 @@ fn start(builds: &[own::Build], dir: &Path, options: &Options) -> Result<Vec<Box
     let raw: PathBuf = dir.join("raw");
     progress::during("writing the raw file", |_| write_file(&raw, REGION_BYTES))?;
     let cairn = || {
-        let start = |build| own::Volume::start(build, dir, disk_bytes.unwrap_or(DISK_BYTES), REGION_BYTES);
+        let start = |build| own::Volume::start(build, dir, Shape::usual(disk_bytes.unwrap_or(DISK_BYTES)), None);
         builds.iter().map(start).collect()
     };
     let others = || -> Result<Vec<Box<dyn Peer>>> {
         if !options.peers {
             return Ok(Vec::new());
         }
-        let longhorn: Longhorn = peers::filled(Longhorn::start(&dir.join("longhorn"))?)?;
-        let ceph: Ceph = peers::filled(Ceph::start(&dir.join("ceph"), disk_bytes.unwrap_or(OSD_BYTES), "")?)?;
-        Ok(vec![Box::new(ceph), Box::new(longhorn)])
+        let shape: Shape = Shape::usual(disk_bytes.unwrap_or(OSD_BYTES));
+        let longhorn: Longhorn = peers::filled(Longhorn::start(Hosts::Loopback, &dir.join("longhorn"), shape)?)?;
+        let ceph: Ceph = progress::during("starting Ceph", |_| {
+            Ceph::start(Hosts::Loopback, &dir.join("ceph"), shape)
+        })?;
+        Ok(vec![Box::new(peers::filled(ceph)?), Box::new(longhorn)])
     };
     let (volumes, mut systems): (Vec<own::Volume>, Vec<Box<dyn Peer>>) =
         overlap::prepare("starting three engines", cairn, others)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_tests::fio::{Job, Target};
 
 /// The time limit of a load that is meant to end by its bytes.
-const UNTIMED_SECONDS: u32 = 3600;
+pub(super) const UNTIMED_SECONDS: u32 = 3600;
 /// How long a request may take beyond the end of its load.
 const GRACE: Duration = Duration::from_secs(300);
 
@@ -16,6 +16,8 @@ pub(super) enum Access {
     Sequential,
     /// Uniform and independent.
     Random,
+    /// Each block once, in random order.
+    Shuffled,
 }
 
 /// What each request of a load is.
@@ -25,6 +27,7 @@ pub(super) enum Operation {
     Write,
     /// A write, and then a flush.
     Commit,
+    Trim,
 }
 
 /// What a system is asked for.
@@ -62,6 +65,15 @@ impl Load {
         }
     }
 
+    /// Writes `range` once, in order.
+    pub(super) const fn in_order(range: Range<u64>) -> Self {
+        Self {
+            bytes_max: range.end - range.start,
+            range,
+            ..Self::fill(0)
+        }
+    }
+
     /// Random writes of 4 KiB that add up to `percent` of the volume.
     pub(super) const fn overwrite(volume_bytes: u64, percent: u64, depth: u32) -> Self {
         Self {
@@ -75,30 +87,35 @@ impl Load {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        self.operation != Operation::Read
+        matches!(self.operation, Operation::Write | Operation::Commit)
     }
 
     /// The same for fio.
     pub(super) fn fio(&self, target: Target) -> Job {
-        let rw: &str = match (self.access, self.is_write()) {
-            (Access::Sequential, false) => "read",
-            (Access::Sequential, true) => "write",
-            (Access::Random, false) => "randread",
-            (Access::Random, true) => "randwrite",
+        let order: &str = if self.access == Access::Sequential { "" } else { "rand" };
+        let verb: &str = match self.operation {
+            Operation::Read => "read",
+            Operation::Write | Operation::Commit => "write",
+            Operation::Trim => "trim",
         };
         // A file is written with `O_DSYNC`, which includes the flush.
         let flushes: bool = self.operation == Operation::Commit && !matches!(target, Target::File(_));
-        Job::new(target, rw, &self.block_bytes.to_string(), self.depth)
-            .with(&format!("offset={}", self.range.start))
-            .with(&format!("size={}", self.range.end - self.range.start))
-            .with(&format!("io_size={}", self.bytes_max))
-            .with(&format!("runtime={}", self.seconds))
-            // Otherwise fio 3.33 ignores the seed.
-            .with("randrepeat=0")
-            .with(&format!("randseed={}", self.seed))
-            .with(&format!("fsync={}", u8::from(flushes)))
-            .with(&format!("rate_iops={}", self.rate.unwrap_or(0)))
-            .with("norandommap=1")
-            .timeout(Duration::from_secs(self.seconds.into()) + GRACE)
+        Job::new(
+            target,
+            &format!("{order}{verb}"),
+            &self.block_bytes.to_string(),
+            self.depth,
+        )
+        .with(&format!("offset={}", self.range.start))
+        .with(&format!("size={}", self.range.end - self.range.start))
+        .with(&format!("io_size={}", self.bytes_max))
+        .with(&format!("runtime={}", self.seconds))
+        // Otherwise fio 3.33 ignores the seed.
+        .with("randrepeat=0")
+        .with(&format!("randseed={}", self.seed))
+        .with(&format!("fsync={}", u8::from(flushes)))
+        .with(&format!("rate_iops={}", self.rate.unwrap_or(0)))
+        .with(&format!("norandommap={}", u8::from(self.access != Access::Shuffled)))
+        .timeout(Duration::from_secs(self.seconds.into()) + GRACE)
     }
 }

@@ -58,12 +58,12 @@ pub(crate) struct Options {
     suite: Suite,
     /// Instead of a suite, measures replication with TLS under the caps of this hardware. The sections are bulk, neighbour, restart,
     /// rebuild and busy-rebuild, and, only if it is named, trial.
-    #[arg(long, value_enum, conflicts_with_all = ["suite", "disk_mib", "state", "age_percent", "docs", "seconds", "rounds", "load"])]
+    #[arg(long, value_enum, conflicts_with_all = ["suite", "disk_mib", "state", "age_percent", "segment_mib", "docs", "seconds", "rounds", "load"])]
     profile: Option<Profile>,
     /// With a profile, measures the programs in this folder instead of building a release.
     #[arg(long, value_name = "DIR", requires = "profile")]
     bin_dir: Option<PathBuf>,
-    /// Of the suite `data` or a profile, only this section; may be given more than once.
+    /// Of the suite `data` or a profile, only this section; may be given more than once. Aged disks have three-replicas and one-replica.
     #[arg(long, value_name = "NAME")]
     section: Vec<String>,
     /// The size of each disk in MiB, instead of what a section takes (up to 4 GiB), or of the fresh disks of the suite `raw` (at least 2048).
@@ -73,11 +73,14 @@ pub(crate) struct Options {
     #[arg(long)]
     peers: bool,
     /// Of the suite `raw`, only disks in this state. [default: fresh, and with --peers both]
-    #[arg(long, value_enum, conflicts_with_all = ["section", "docs"])]
+    #[arg(long, value_enum, conflicts_with = "docs")]
     state: Option<State>,
-    /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes. At most 25, because small OSDs run out of space.
-    #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=25))]
-    age_percent: u64,
+    /// Ages Ceph and Longhorn less than Cairn, which is faster but favours them: a fill in order, and then this share in random writes.
+    #[arg(long, value_name = "PERCENT", requires = "peers", value_parser = clap::value_parser!(u64).range(1..=100))]
+    age_percent: Option<u64>,
+    /// Aged disks have 500 segments of this size, a power of two from 4 to 64. Below 16, long writes leave much of each unused.
+    #[arg(long, value_name = "MIB", default_value_t = SEGMENT_MIB, value_parser = segment_mib)]
+    segment_mib: u64,
     /// Of the suite `raw`, also measures the `cairn-engine` and `cairn` in this folder, as the system `before`. With a profile,
     /// followers run these programs; in its trial, all engines do until the rolling restart upgrades them.
     #[arg(long, value_name = "DIR")]
@@ -101,7 +104,7 @@ pub(crate) struct Options {
     /// unless given; put back afterwards), or `keep` for the machine as it is.
     #[arg(long, value_name = "MICROSECONDS", default_value_t = Wanted::default())]
     halt_poll_us: Wanted,
-    /// Where a subdirectory for the files is made (about 22 GiB, with `--peers` 37); must not be memory.
+    /// Where a subdirectory for the files is made (about 24 GiB, with `--peers` 42); must not be memory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -110,6 +113,16 @@ pub(crate) struct Options {
 
 /// Rounds of the suite `raw`.
 const ROUNDS: u32 = 3;
+const SEGMENT_MIB: u64 = 16;
+
+fn segment_mib(text: &str) -> Result<u64> {
+    let mib: u64 = text.parse()?;
+    ensure!(
+        mib.is_power_of_two() && (4..=64).contains(&mib),
+        "it must be 4, 8, 16, 32 or 64"
+    );
+    Ok(mib)
+}
 
 impl Options {
     fn schedule(&self) -> Schedule {
@@ -152,10 +165,18 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         ensure!(options.before.is_none(), "--before is for the suite raw");
         return data::run(options);
     }
-    ensure!(
-        options.section.is_empty(),
-        "--section is for --suite data and --profile: the suite raw has no sections"
-    );
+    for section in &options.section {
+        ensure!(
+            options.state == Some(State::Aged),
+            "--section is for --suite data, --profile and --state aged: fresh disks have no sections"
+        );
+        let names: [&str; 2] = aged::SECTIONS.map(|(name, _)| name);
+        ensure!(
+            names.contains(&section.as_str()),
+            "aged disks have no section '{section}': they have {}",
+            names.join(" and ")
+        );
+    }
     ensure!(
         options.disk_mib.is_none_or(|mib| mib << 20 >= 2 * REGION_BYTES),
         "--disk-mib must be at least 2048 for the suite raw: its volume has 1 GiB"
@@ -180,12 +201,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     println!("{}", halt_poll.line()?);
     println!("load average before: {:.2}", procfs::load_average()?);
     let before: ProcessorTime = ProcessorTime::now()?;
-    let mut rows: Vec<Row> = Vec::new();
+    let (aged_dir, mut rows): (PathBuf, Vec<Row>) = (dir.join("aged"), Vec::new());
+    let sections: Vec<aged::Section<'_>> = if options.state.map_or(options.peers, |state| state == State::Aged) {
+        aged::sections(&aged_dir, options)?
+    } else {
+        Vec::new()
+    };
     if options.state != Some(State::Aged) {
         rows.extend(fresh::measure(&builds, &dir.join("fresh"), options)?);
     }
-    if options.state.map_or(options.peers, |state| state == State::Aged) {
-        rows.extend(aged::measure(&builds, &dir.join("aged"), options)?);
+    for section in sections {
+        rows.extend(section.measure(&builds)?);
     }
     report::sort(&mut rows);
     let stolen = before.stolen_percent(ProcessorTime::now()?);

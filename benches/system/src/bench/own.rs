@@ -4,12 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
+use cairn_api::units::ByteSize;
+use cairn_reactor::disk::{self, FormatOptions};
 use cairn_tests::fio::{Figures, Target};
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, stalls};
 
 use super::load::Load;
 use super::metrics::metric;
-use super::peers::Peer;
+use super::peers::{Peer, Shape, Snapshotting};
 use super::report::System;
 
 /// Cairn's programs, and the system that they stand for.
@@ -36,7 +38,7 @@ impl Peer for Raw {
     }
 }
 
-/// A volume of three replicas, through the socket of the engine that led it first.
+/// A volume, through the socket of the engine that led it first.
 pub(super) struct Volume {
     system: System,
     cluster: Cluster,
@@ -44,14 +46,35 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub(super) fn start((system, binaries): &Build, dir: &Path, disk_bytes: u64, volume_bytes: u64) -> Result<Self> {
+    /// `segment_bytes` replaces the size that suits the disks, which no command can do.
+    pub(super) fn start(
+        (system, binaries): &Build,
+        dir: &Path,
+        shape: Shape,
+        segment_bytes: Option<u64>,
+    ) -> Result<Self> {
         let options = ClusterOptions {
-            disk_bytes,
+            engines: shape.replicas,
             dir: Some(dir.join(system.name())),
             ..ClusterOptions::for_measuring()
         };
-        let cluster = Cluster::start(binaries, &options)?;
-        cluster.create_volume("bench", volume_bytes)?;
+        let mut cluster: Cluster = Cluster::prepare(binaries, &options)?;
+        if segment_bytes.is_some() {
+            let format: FormatOptions = FormatOptions {
+                size: Some(ByteSize(shape.disk_bytes)),
+                segment_size: segment_bytes,
+                ..FormatOptions::default()
+            };
+            for path in cluster.engines.iter().flat_map(|engine| &engine.config.disks) {
+                disk::format(path, format, |_, _| {})?;
+            }
+            cluster.start_engines()?;
+            cluster.init()?;
+            cluster.wait_ready()?;
+        } else {
+            cluster.found(shape.disk_bytes)?;
+        }
+        cluster.create_volume("bench", shape.volume_bytes)?;
         let leader = cluster.leader("bench")?;
         Ok(Self {
             system: *system,
@@ -60,11 +83,12 @@ impl Volume {
         })
     }
 
-    /// Restarts all engines with this `map_memory`.
-    pub(super) fn restart_with(&mut self, map_memory: &'static str) -> Result<()> {
+    /// Restarts all engines with this `map_memory`, and without the scrub, whose reads would count as a workload's.
+    pub(super) fn restart_with(&mut self, map_memory: u64) -> Result<()> {
         for engine in &mut self.cluster.engines {
             engine.terminate(Duration::from_secs(60))?;
             engine.config.map_memory = Some(map_memory);
+            engine.config.scrub_rate = Some("0");
         }
         self.cluster.start_engines()?;
         self.cluster.wait_ready()?;
@@ -72,13 +96,29 @@ impl Volume {
         Ok(())
     }
 
-    pub(super) fn target(&self) -> Target {
+    fn target(&self) -> Target {
         Target::Nbd(self.cluster.engines[self.leader].unix_uri("bench"))
     }
 
     /// A metric of the engine that clients use.
     pub(super) fn metric(&self, name: &str) -> Result<f64> {
         metric(&self.cluster.engines[self.leader], name)
+    }
+}
+
+impl Snapshotting for Volume {
+    fn snapshot(&self, name: &str) -> Result<()> {
+        stalls::ok(|| {
+            self.cluster
+                .cairn()
+                .args(["snapshot", "create", "bench", "--name", name])
+        })
+        .map(drop)
+    }
+
+    fn delete_snapshot(&self, name: &str) -> Result<()> {
+        let words: [&str; 6] = ["snapshot", "delete", "bench", name, "--now", "--no-wait"];
+        stalls::ok(|| self.cluster.cairn().args(words)).map(drop)
     }
 }
 

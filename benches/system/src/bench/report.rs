@@ -49,6 +49,8 @@ pub(super) struct Age {
     pub(super) random_writes_percent: u64,
     /// Of each disk's capacity.
     pub(super) full_percent: Option<f64>,
+    /// Of each disk's raw size.
+    pub(super) device_percent: Option<f64>,
     /// For each disk.
     pub(super) cache_bytes: Option<u64>,
     /// How many times the block map exceeds that cache.
@@ -56,25 +58,27 @@ pub(super) struct Age {
 }
 
 /// The columns of [`ages`].
-pub(super) const AGE_HEAD: [&str; 6] = [
+pub(super) const AGE_HEAD: [&str; 7] = [
     "system",
-    "volume, MiB",
+    "data, MiB",
     "random writes",
-    "disk full",
+    "capacity used",
+    "device used",
     "cache, KiB",
     "map / cache",
 ];
 
 /// A line for each system that was aged.
 pub(super) fn ages(rows: &[Row]) -> Vec<Vec<String>> {
+    let percent = |percent: Option<f64>| percent.map_or_else(String::new, |percent| format!("{percent:.0}%"));
     let line = |system: System| {
         let age: Age = rows.iter().filter(|row| row.system == system).find_map(|row| row.age)?;
         Some(vec![
             system.name().to_owned(),
             (age.volume_bytes >> 20).to_string(),
             format!("{}%", age.random_writes_percent),
-            age.full_percent
-                .map_or_else(String::new, |percent| format!("{percent:.0}%")),
+            percent(age.full_percent),
+            percent(age.device_percent),
             age.cache_bytes
                 .map_or_else(String::new, |bytes| (bytes >> 10).to_string()),
             age.map_over_cache
@@ -88,6 +92,52 @@ pub(super) fn ages(rows: &[Row]) -> Vec<Vec<String>> {
         .collect()
 }
 
+/// What the device did for each byte that a client has read, or that a replica has stored.
+#[derive(Debug, Clone, Copy, serde::Serialize)]
+pub(super) struct Traffic {
+    pub(super) written_per_byte: f64,
+    pub(super) read_per_byte: f64,
+    pub(super) ios_per_mib: f64,
+}
+
+/// The columns of [`aged_details`].
+pub(super) const DETAILS_HEAD: [&str; 9] = [
+    "workload",
+    "system",
+    "MiB/s",
+    "until idle",
+    "written",
+    "read",
+    "I/Os per MiB",
+    "p99, ms",
+    "longest, ms",
+];
+
+/// A line for each row that has the device's counts.
+pub(super) fn aged_details(rows: &[Row]) -> Vec<Vec<String>> {
+    let line = |row: &Row| {
+        let traffic: Traffic = row.traffic?;
+        Some(vec![
+            row.workload.to_owned(),
+            row.system.name().to_owned(),
+            format!("{:.1}", row.figures.mib_per_s),
+            row.settled_mib_per_s
+                .map_or_else(String::new, |rate| format!("{rate:.1}")),
+            format!("{:.2}", traffic.written_per_byte),
+            format!("{:.2}", traffic.read_per_byte),
+            format!("{:.0}", traffic.ios_per_mib),
+            format!("{:.1}", row.figures.p99_us / 1000.0),
+            format!("{:.0}", row.figures.longest_us / 1000.0),
+        ])
+    };
+    rows.iter().filter_map(line).collect()
+}
+
+/// Prints those lines.
+pub(super) fn print_aged(rows: &[Row]) {
+    table::print(&DETAILS_HEAD, &aged_details(rows));
+}
+
 /// One measurement.
 #[derive(Debug)]
 pub(super) struct Row {
@@ -96,6 +146,10 @@ pub(super) struct Row {
     /// `None` on fresh disks.
     pub(super) age: Option<Age>,
     pub(super) figures: Figures,
+    /// Only on aged disks, for a client that is alone.
+    pub(super) traffic: Option<Traffic>,
+    /// The rate with the time that the device stayed busy afterwards, where the row began with an idle one.
+    pub(super) settled_mib_per_s: Option<f64>,
     pub(super) cpu_us_per_io: f64,
     pub(super) load_average: f64,
     /// Requests a second and median latency of every round, in order.
@@ -122,6 +176,8 @@ impl Row {
             system,
             age: None,
             figures: *figures,
+            traffic: None,
+            settled_mib_per_s: None,
             cpu_us_per_io,
             load_average,
             rounds: vec![(figures.iops, figures.p50_us)],
@@ -143,6 +199,29 @@ impl Row {
             .collect()
     }
 
+    /// Loads that ran one after the other, as one. The latencies are those of the median part, but for the longest.
+    pub(super) fn together(parts: Vec<Self>) -> Self {
+        let sum = |of: fn(&Self) -> f64| parts.iter().map(of).sum::<f64>();
+        let seconds: f64 = sum(|part| float(part.figures.requests) / part.figures.iops);
+        let cpu_us: f64 = sum(|part| float(part.figures.requests) * part.cpu_us_per_io);
+        let longest_us: f64 = parts.iter().map(|part| part.figures.longest_us).fold(0.0, f64::max);
+        let requests: u64 = parts.iter().map(|part| part.figures.requests).sum();
+        let bytes: u64 = parts.iter().map(|part| part.figures.bytes).sum();
+        let median: Self = Self::median(parts.into_iter().map(|part| vec![part]).collect()).remove(0);
+        Self {
+            figures: Figures {
+                iops: float(requests) / seconds,
+                mib_per_s: float(bytes) / f64::from(1 << 20) / seconds,
+                longest_us,
+                bytes,
+                requests,
+                ..median.figures
+            },
+            cpu_us_per_io: cpu_us / float(requests),
+            ..median
+        }
+    }
+
     /// With the system, it identifies the row.
     fn name(&self) -> String {
         format!("{}{}", self.workload, if self.age.is_some() { "-aged" } else { "" })
@@ -162,6 +241,8 @@ impl Row {
             "aged_over_fresh": self.over_fresh(rows),
             "iops": round(self.figures.iops),
             "mib_per_s": round(self.figures.mib_per_s),
+            "settled_mib_per_s": self.settled_mib_per_s.map(round),
+            "device": self.traffic,
             "p50_us": round(self.figures.p50_us),
             "p99_us": round(self.figures.p99_us),
             "longest_us": round(self.figures.longest_us),
@@ -255,6 +336,8 @@ pub(super) fn print(rows: &[Row], rounds: u32) {
     if !ages.is_empty() {
         println!("\nthe aged disks");
         table::print(&AGE_HEAD, &ages);
+        println!("\nwhat the device did for each byte of a client and replica");
+        print_aged(rows);
     }
 }
 
@@ -303,6 +386,14 @@ mod tests {
         assert_eq!(median[0].span(), "400-900");
         assert_eq!(median[0].json(&[])["rounds"][0]["p50_us"], 900.0);
         assert!(Row::median(Vec::new()).is_empty());
+    }
+
+    #[test]
+    fn parts_count_by_their_time() {
+        let whole: Row = Row::together([100.0, 200.0, 1200.0].map(row).into());
+        assert_eq!(whole.figures.iops.round(), 2000.0);
+        assert_eq!((whole.figures.p50_us, whole.figures.longest_us), (200.0, 3600.0));
+        assert_eq!(whole.figures.bytes, 3 * 4096);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::load::{Access, Load, Operation};
 
 /// One line of the benchmark.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Workload {
     /// As it stands in the table and the JSON.
     pub(super) name: &'static str,
@@ -40,7 +40,7 @@ pub(super) const WRITE: Workload = Workload {
     ..READ
 };
 /// What random writes have left is no longer in one piece.
-const READ_OVERWRITTEN: Workload = Workload {
+pub(super) const READ_OVERWRITTEN: Workload = Workload {
     name: "read-1m-qd8-overwritten",
     ..READ
 };
@@ -62,7 +62,7 @@ const RANDWRITE_QD1: Workload = Workload {
     bytes_max: 300 << 20,
     ..RANDREAD_QD1
 };
-const RANDWRITE_QD32: Workload = Workload {
+pub(super) const RANDWRITE_QD32: Workload = Workload {
     name: "randwrite-4k-qd32",
     depth: 32,
     bytes_max: 1536 << 20,
@@ -101,8 +101,8 @@ pub(super) const FRESH: [Workload; 9] = [
 ];
 
 /// In the order of measuring on aged disks. The heaviest writes come first, before garbage collection can get ahead.
-/// Sequential requests come last, because they undo the ageing.
-pub(super) const AGED: [Workload; FRESH.len()] = [
+/// [`WRITE`] and [`READ`] come after all these, because they undo the ageing.
+pub(super) const AGED_FIRST: [Workload; FRESH.len() - 2] = [
     RANDWRITE_QD32,
     RANDWRITE_LIMITED,
     RANDWRITE_QD1,
@@ -110,9 +110,34 @@ pub(super) const AGED: [Workload; FRESH.len()] = [
     RANDREAD_QD1,
     RANDREAD_QD32,
     READ_OVERWRITTEN,
-    WRITE,
-    READ,
 ];
+
+/// The lines that only aged disks have.
+pub(super) mod aged {
+    pub(in crate::bench) const BURST: &str = "write-1m-qd8-burst";
+    pub(in crate::bench) const GROWTH: &str = "write-1m-qd8-growth";
+    pub(in crate::bench) const SNAPSHOTS_WRITE: &str = "write-1m-qd8-snapshots";
+    pub(in crate::bench) const SNAPSHOTS_RANDWRITE: &str = "randwrite-4k-qd32-snapshots";
+    pub(in crate::bench) const ALONE_WRITE: &str = "write-1m-qd8-one-replica";
+    pub(in crate::bench) const ALONE_BURST: &str = "write-1m-qd8-burst-one-replica";
+    pub(in crate::bench) const ALONE_RANDWRITE: &str = "randwrite-4k-qd32-one-replica";
+    pub(in crate::bench) const CAPPED_WRITE: &str = "write-1m-qd8-3000-iops";
+    pub(in crate::bench) const CAPPED_RANDWRITE: &str = "randwrite-4k-qd32-3000-iops";
+    pub(in crate::bench) const CAPPED_READ: &str = "read-1m-qd8-overwritten-3000-iops";
+
+    pub(super) const ALL: [&str; 10] = [
+        BURST,
+        GROWTH,
+        SNAPSHOTS_WRITE,
+        SNAPSHOTS_RANDWRITE,
+        ALONE_WRITE,
+        ALONE_BURST,
+        ALONE_RANDWRITE,
+        CAPPED_WRITE,
+        CAPPED_RANDWRITE,
+        CAPPED_READ,
+    ];
+}
 
 /// The names of all lines, in the order of the tables.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
@@ -120,6 +145,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
         .iter()
         .flat_map(|workload| std::iter::once(workload).chain(workload.beside))
         .map(|workload| workload.name)
+        .chain(aged::ALL)
 }
 
 /// How long and how often each workload is measured.
@@ -130,6 +156,11 @@ pub(super) struct Schedule {
 }
 
 impl Workload {
+    /// The same requests on another line, and so at other addresses.
+    pub(super) const fn named(self, name: &'static str) -> Self {
+        Self { name, ..self }
+    }
+
     /// The named load of each client in one round. All run as long as the first.
     pub(super) fn loads(&self, range: &Range<u64>, schedule: Schedule, round: u32) -> Vec<(&'static str, Load)> {
         let first: Load = self.load(range.clone(), schedule, round);
@@ -163,7 +194,7 @@ impl Workload {
             // Reads give several times as many samples in a second.
             seconds: match self.operation {
                 Operation::Read => schedule.seconds.div_ceil(2),
-                Operation::Write | Operation::Commit => schedule.seconds,
+                Operation::Write | Operation::Commit | Operation::Trim => schedule.seconds,
             },
             bytes_max: self.bytes_max / u64::from(schedule.rounds),
         }
@@ -185,7 +216,11 @@ mod tests {
 
     #[test]
     fn aged_disks_get_every_workload() {
-        assert!(FRESH.iter().all(|workload| AGED.contains(workload)));
+        assert!(
+            FRESH
+                .iter()
+                .all(|workload| AGED_FIRST.contains(workload) || [WRITE, READ].contains(workload))
+        );
     }
 
     #[test]

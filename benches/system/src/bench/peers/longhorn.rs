@@ -1,4 +1,4 @@
-//! Longhorn's engine, built from its Go module: a controller and three replicas, each in its own directory.
+//! Longhorn's engine, built from its Go module: a controller and its replicas, each in its own directory.
 //!
 //! fio does not support the protocol of the controller's socket, so [`super::socket`] generates the load. In
 //! production, an iSCSI target sits in between.
@@ -17,13 +17,12 @@ use cairn_tests::{Tool, ports};
 
 use super::server::Server;
 use super::socket::Client;
-use super::{Hosts, Load, Peer, REPLICAS, Recovering, VICTIM};
-use crate::bench::REGION_BYTES;
+use super::{Hosts, Load, Peer, REPLICAS, Recovering, Shape, Snapshotting, VICTIM};
 use crate::bench::report::System;
 
 /// The module, as `benches/system/longhorn/go.mod` pins it.
 const PACKAGE: &str = "github.com/longhorn/longhorn-engine";
-/// How far behind its first port a replica has its agent for rebuilds.
+/// How far behind its first port a replica has its agent for rebuilds and for purging snapshots.
 const SYNC_PORT_OFFSET: u16 = 2;
 
 /// A volume.
@@ -63,6 +62,7 @@ pub(super) fn program() -> Result<PathBuf> {
 /// What the servers of a volume are started with.
 struct Layout {
     hosts: Hosts,
+    shape: Shape,
     dir: PathBuf,
     program: String,
     volume: String,
@@ -84,17 +84,15 @@ impl Layout {
             &format!("--volume-name={}", self.volume),
             "replica",
             &format!("--listen={}", self.replicas[node]),
-            &format!("--size={REGION_BYTES}"),
-            &format!("--sync-agent={}", self.hosts.has_spare()),
+            &format!("--size={}", self.shape.volume_bytes),
+            "--sync-agent=true",
             "--disableRevCounter",
             &self.dir.join(&name).display().to_string(),
         ];
         let mut replica: Server = self.hosts.start(node, &self.dir, &name, &words)?;
         let address: SocketAddr = self.replicas[node];
         replica.wait_until(|| Ok(TcpStream::connect(address)?))?;
-        if self.hosts.has_spare() {
-            replica.wait_until(|| Ok(TcpStream::connect((address.ip(), address.port() + SYNC_PORT_OFFSET))?))?;
-        }
+        replica.wait_until(|| Ok(TcpStream::connect((address.ip(), address.port() + SYNC_PORT_OFFSET))?))?;
         Ok(replica)
     }
 
@@ -107,8 +105,8 @@ impl Layout {
             "--frontend=socket".to_owned(),
             "--disableRevCounter".to_owned(),
         ];
-        words.extend(size_flags());
-        words.extend((0..REPLICAS).map(|node| format!("--replica={}", self.url(node))));
+        words.extend(self.size_flags());
+        words.extend((0..self.shape.replicas).map(|node| format!("--replica={}", self.url(node))));
         words.push(self.volume.clone());
         self.hosts.start(0, &self.dir, "controller", &words)
     }
@@ -123,30 +121,25 @@ impl Layout {
             name,
         ])
     }
-}
 
-fn size_flags() -> [String; 2] {
-    ["size", "current-size"].map(|flag| format!("--{flag}={REGION_BYTES}"))
+    fn size_flags(&self) -> [String; 2] {
+        ["size", "current-size"].map(|flag| format!("--{flag}={}", self.shape.volume_bytes))
+    }
 }
 
 impl Longhorn {
-    /// Starts a volume on loopback.
-    pub(in crate::bench) fn start(dir: &Path) -> Result<Self> {
-        Self::start_on(Hosts::Loopback, dir)
-    }
-
-    /// The same on these hosts.
-    pub(in crate::bench) fn start_on(hosts: Hosts, dir: &Path) -> Result<Self> {
+    pub(in crate::bench) fn start(hosts: Hosts, dir: &Path, shape: Shape) -> Result<Self> {
         let address = |node: usize| free_ports().map(|port| SocketAddr::new(hosts.address(node), port));
         let layout: Layout = Layout {
             dir: dir.to_owned(),
             program: program()?.display().to_string(),
             volume: format!("cairn-bench-{}", std::process::id()),
             controller: address(0)?,
-            replicas: (0..=REPLICAS).map(address).collect::<Result<_>>()?,
+            replicas: (0..=shape.replicas).map(address).collect::<Result<_>>()?,
+            shape,
             hosts,
         };
-        let replicas: Vec<Server> = (0..REPLICAS)
+        let replicas: Vec<Server> = (0..shape.replicas)
             .map(|node| layout.start_replica(node))
             .collect::<Result<_>>()?;
         let socket: PathBuf = Path::new("/var/run").join(format!("longhorn-{}.sock", layout.volume));
@@ -173,7 +166,11 @@ impl Recovering for Longhorn {
 
     fn recover(&mut self, node: usize, limit: Duration) -> Result<()> {
         self.replicas.push(self.layout.start_replica(node)?);
-        let add: Tool = self.layout.command("add-replica").arg("--fast-sync").args(size_flags());
+        let add: Tool = self
+            .layout
+            .command("add-replica")
+            .arg("--fast-sync")
+            .args(self.layout.size_flags());
         add.arg(self.layout.url(node)).timeout(limit).ok()?;
         let listed: String = self.layout.command("ls-replica").ok()?.stdout;
         ensure!(
@@ -181,6 +178,18 @@ impl Recovering for Longhorn {
             "not all replicas are in use: {listed}"
         );
         Ok(())
+    }
+}
+
+impl Snapshotting for Longhorn {
+    fn snapshot(&self, name: &str) -> Result<()> {
+        self.layout.command("snapshot").args(["create", name]).ok().map(drop)
+    }
+
+    fn delete_snapshot(&self, name: &str) -> Result<()> {
+        self.layout.command("snapshot").args(["rm", name]).ok()?;
+        let purge: Tool = self.layout.command("snapshot").args(["purge", "--skip-if-in-progress"]);
+        purge.ok().map(drop)
     }
 }
 

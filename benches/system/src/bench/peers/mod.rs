@@ -28,19 +28,39 @@ use super::report::{Row, System};
 use super::workload::{Schedule, Workload};
 use server::Stopped;
 
-pub(super) use ceph::Ceph;
+pub(super) use ceph::{Ceph, OsdImage};
 pub(super) use hosts::Hosts;
 pub(super) use longhorn::Longhorn;
 pub(super) use page::write as write_page;
 
-/// Copies of everything.
-const REPLICAS: usize = 3;
+/// Copies of everything, unless a [`Shape`] says otherwise.
+pub(super) const REPLICAS: usize = 3;
 /// The name of that measurement.
 pub(super) const STALL: &str = "randwrite-4k-qd8-replica-stopped";
 /// When a replica is stopped, after the load has begun.
 const STALL_BEGINS: Duration = Duration::from_secs(2);
 /// How long new writes are sent. The replica stays stopped until the last is answered, so a longer stall is measured whole.
 const STALL_SECONDS: u32 = 12;
+
+/// A system's volume, and the disks below it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Shape {
+    pub(super) replicas: usize,
+    pub(super) volume_bytes: u64,
+    /// Of each replica. Longhorn has files instead.
+    pub(super) disk_bytes: u64,
+}
+
+impl Shape {
+    /// The volume of fresh disks and of profiles.
+    pub(super) const fn usual(disk_bytes: u64) -> Self {
+        Self {
+            replicas: REPLICAS,
+            volume_bytes: REGION_BYTES,
+            disk_bytes,
+        }
+    }
+}
 
 /// A system under test.
 pub(super) trait Peer: Sync {
@@ -52,6 +72,13 @@ pub(super) trait Peer: Sync {
     fn processes(&self) -> Result<Vec<u32>>;
     /// A server that keeps a replica, and that clients can do without.
     fn replica(&self) -> Option<u32>;
+}
+
+/// A system whose volume can have snapshots.
+pub(super) trait Snapshotting: Peer {
+    fn snapshot(&self, name: &str) -> Result<()>;
+    /// Its space may be freed later.
+    fn delete_snapshot(&self, name: &str) -> Result<()>;
 }
 
 /// The node whose replica [`Recovering::kill`] ends.
@@ -122,7 +149,7 @@ pub(super) fn round(
 }
 
 /// Runs the named loads at the same time. The CPU time of all servers is divided evenly among all requests.
-fn measure(peer: &dyn Peer, loads: &[(&'static str, Load)]) -> Result<Vec<Row>> {
+pub(super) fn measure(peer: &dyn Peer, loads: &[(&'static str, Load)]) -> Result<Vec<Row>> {
     let cpu_us = || -> Result<u64> { peer.processes()?.into_iter().map(procfs::cpu_us).sum() };
     let before: u64 = cpu_us()?;
     let all: Vec<Figures> = thread::scope(|scope| {

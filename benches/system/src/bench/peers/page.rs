@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use cairn_support::{root, table};
 
 use super::STALL;
-use crate::bench::report::{self, AGE_HEAD, Row, System, find};
+use crate::bench::report::{self, AGE_HEAD, DETAILS_HEAD, Row, System, find};
 use crate::bench::workload::{self, Schedule};
-use crate::bench::{Options, State};
+use crate::bench::{Options, SEGMENT_MIB, State};
 
 /// The text, with names in braces for what a run fills in.
 const TEMPLATE: &str = include_str!("page.md.in");
@@ -43,11 +43,9 @@ fn page(rows: &[Row], stolen_percent: f64, options: &Options) -> Result<String> 
         [State::Fresh, State::Aged].map(|state| System::REPLICATED.map(|system| (system, state)));
     let with_raw: Vec<Subject> = [&[(System::Raw, State::Fresh)], &fresh[..]].concat();
     let mut aged_ratios: Vec<Ratio> = cairn_over(&aged);
-    aged_ratios.extend(
-        aged.into_iter()
-            .zip(fresh)
-            .map(|(aged, fresh)| (format!("{} / fresh", title(aged)), aged, fresh)),
-    );
+    aged_ratios.push(("cairn aged / fresh".to_owned(), aged[0], fresh[0]));
+    let mut details: Vec<Vec<String>> = report::aged_details(rows);
+    details.retain(|line| line[1] != System::Before.name());
     let stalls: Vec<Vec<String>> = fresh
         .iter()
         .filter_map(|subject| find(rows, STALL, *subject))
@@ -58,7 +56,7 @@ fn page(rows: &[Row], stolen_percent: f64, options: &Options) -> Result<String> 
             ]
         })
         .collect();
-    let parts: [(&str, String); 10] = [
+    let parts: [(&str, String); 11] = [
         ("{command}", command(options)),
         ("{machine}", machine()?),
         ("{load}", format!("{:.1} to {:.1}", load(f64::min), load(f64::max))),
@@ -77,6 +75,7 @@ fn page(rows: &[Row], stolen_percent: f64, options: &Options) -> Result<String> 
             "{stalls}",
             table::markdown(&["system", "longest write stall, ms"], &stalls),
         ),
+        ("{details}", table::markdown(&DETAILS_HEAD, &details)),
         ("{ages}", table::markdown(&AGE_HEAD, &report::ages(rows))),
     ];
     Ok(parts
@@ -89,10 +88,15 @@ fn command(options: &Options) -> String {
     let disks: String = options
         .disk_mib
         .map_or_else(String::new, |mib| format!(" --disk-mib {mib}"));
-    format!(
-        "cargo xtask bench --peers --docs --seconds {seconds} --rounds {rounds} --age-percent {}{disks}",
-        options.age_percent
-    )
+    let ageing: String = options
+        .age_percent
+        .map_or_else(String::new, |percent| format!(" --age-percent {percent}"));
+    let segments: String = match options.segment_mib {
+        SEGMENT_MIB => String::new(),
+        mib => format!(" --segment-mib {mib}"),
+    };
+    let before: &str = if options.before.is_some() { " --before DIR" } else { "" };
+    format!("cargo xtask bench --peers --docs --seconds {seconds} --rounds {rounds}{ageing}{disks}{segments}{before}")
 }
 
 fn title((system, state): Subject) -> String {
@@ -124,7 +128,7 @@ fn by_workload(rows: &[Row], subjects: &[Subject], ratios: &[Ratio], cell: impl 
     head.extend(titles.iter().map(String::as_str));
     head.extend(ratios.iter().map(|ratio| ratio.0.as_str()));
     let line = |name: &str| {
-        let iops = |subject: Subject| find(rows, name, subject).map_or(f64::NAN, |row| row.figures.iops);
+        let iops = |subject: Subject| find(rows, name, subject).map(|row| row.figures.iops);
         let mut cells: Vec<String> = vec![name.to_owned()];
         cells.extend(
             subjects
@@ -134,11 +138,13 @@ fn by_workload(rows: &[Row], subjects: &[Subject], ratios: &[Ratio], cell: impl 
         cells.extend(
             ratios
                 .iter()
-                .map(|(_, above, below)| format!("{:.2}", iops(*above) / iops(*below))),
+                .map(|(_, above, below)| Some(format!("{:.2}", iops(*above)? / iops(*below)?)))
+                .map(Option::unwrap_or_default),
         );
         cells
     };
-    table::markdown(&head, &Vec::from_iter(workload::names().map(line)))
+    let is_measured = |name: &&str| subjects.iter().any(|subject| find(rows, name, *subject).is_some());
+    table::markdown(&head, &Vec::from_iter(workload::names().filter(is_measured).map(line)))
 }
 
 /// What it ran on.

@@ -13,13 +13,14 @@ use anyhow::{Result, ensure};
 use cairn_tests::fio::Figures;
 use cairn_tests::samples::Samples;
 
-use crate::bench::load::{Access, Load};
+use crate::bench::load::{Access, Load, Operation};
 
 const MAGIC: u16 = 0x1b01;
 const HEADER_BYTES: usize = 26;
 const READ: u32 = 0;
 const WRITE: u32 = 1;
 const RESPONSE: u32 = 2;
+const UNMAP: u32 = 7;
 
 /// A connection.
 pub(super) struct Client {
@@ -38,14 +39,21 @@ impl Client {
     pub(super) fn run(mut self, load: &Load) -> Result<Figures> {
         let blocks: u64 = (load.range.end - load.range.start) / load.block_bytes;
         let count_max = load.bytes_max / load.block_bytes;
-        let block_of = |number: u64| {
-            if load.access == Access::Sequential {
-                return number % blocks;
-            }
+        let hash = |number: u64| {
             let mut hasher = std::hash::DefaultHasher::new();
             hasher.write_u64(load.seed);
             hasher.write_u64(number);
-            hasher.finish() % blocks
+            hasher.finish()
+        };
+        let mut shuffled: Vec<u64> = Vec::new();
+        if load.access == Access::Shuffled {
+            shuffled.extend(0..blocks);
+            shuffled.sort_by_cached_key(|block| hash(*block));
+        }
+        let block_of = |number: u64| match load.access {
+            Access::Sequential => number % blocks,
+            Access::Random => hash(number) % blocks,
+            Access::Shuffled => shuffled[usize::try_from(number % blocks).unwrap_or_default()],
         };
         // A rebuild skips blocks that are equal, so loads with different seeds write different bytes.
         let data = vec![load.seed.to_le_bytes()[0] | 0x80; usize::try_from(load.block_bytes)?];
@@ -84,7 +92,12 @@ impl Client {
         let mut message = Vec::with_capacity(HEADER_BYTES + data.len());
         message.extend(MAGIC.to_le_bytes());
         message.extend(u32::try_from(number)?.to_le_bytes());
-        message.extend(if load.is_write() { WRITE } else { READ }.to_le_bytes());
+        let kind: u32 = match load.operation {
+            Operation::Read => READ,
+            Operation::Write | Operation::Commit => WRITE,
+            Operation::Trim => UNMAP,
+        };
+        message.extend(kind.to_le_bytes());
         message.extend((load.range.start + block * load.block_bytes).to_le_bytes());
         message.extend(u32::try_from(load.block_bytes)?.to_le_bytes());
         message.extend(u32::try_from(data.len())?.to_le_bytes());

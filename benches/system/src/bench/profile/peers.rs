@@ -18,7 +18,7 @@ use super::restart::MISSED_BYTES;
 use super::writer::Shape;
 use crate::bench::REGION_BYTES;
 use crate::bench::load::Load;
-use crate::bench::peers::{Ceph, Hosts, Longhorn, Recovering, VICTIM};
+use crate::bench::peers::{self, Ceph, Hosts, Longhorn, Recovering, VICTIM};
 use crate::bench::report::System;
 
 const OSD_BYTES: u64 = 3 * REGION_BYTES;
@@ -41,9 +41,9 @@ impl PeerBed {
         let mut network: Network = Network::enter()?;
         let hosts: Hosts = Hosts::Fabric(Arc::clone(&network.fabric));
         let peer: Box<dyn Recovering> = if system == System::Ceph {
-            Box::new(Ceph::start_on(hosts, dir.path(), OSD_BYTES, "")?)
+            Box::new(Ceph::start(hosts, dir.path(), peers::Shape::usual(OSD_BYTES))?)
         } else {
-            Box::new(Longhorn::start_on(hosts, dir.path())?)
+            Box::new(Longhorn::start(hosts, dir.path(), peers::Shape::usual(OSD_BYTES))?)
         };
         peer.run(&Load::fill(REGION_BYTES))?;
         network.cap(profile)?;

@@ -20,7 +20,7 @@ use crate::bench::metrics::metric;
 
 pub(super) const DISK_BYTES: u64 = 1 << 40;
 /// As 512 MiB for 4 TiB, and about as 4 GiB for 30 TB.
-pub(super) const MAP_MEMORY: (&str, u64) = ("128MiB", 128 << 20);
+pub(super) const MAP_MEMORY: u64 = 128 << 20;
 pub(super) const AGED: &str = "aged";
 pub(super) const CANARY: &str = "canary";
 pub(super) const CANARY_BYTES: u64 = 16 << 20;
@@ -42,7 +42,7 @@ impl AgedCluster {
             ..ClusterOptions::for_measuring()
         };
         let mut cluster: Cluster = Cluster::prepare(stage.binaries()?, &options)?;
-        cluster.engines[0].config.map_memory = Some(MAP_MEMORY.0);
+        cluster.engines[0].config.map_memory = Some(MAP_MEMORY);
         let path: PathBuf = cluster.engines[0].config.disks[0].clone();
         let file: &str = path.to_str().context("the path is not UTF-8")?;
         measure(stage, &["format", file, &DISK_BYTES.to_string()])?;
@@ -53,7 +53,7 @@ impl AgedCluster {
                 engine.terminate(TIMEOUT)?;
             }
             let [blocks, map_bytes, victims]: [String; 3] =
-                [volume_bytes / 4096, MAP_MEMORY.1, victims].map(|number| number.to_string());
+                [volume_bytes / 4096, MAP_MEMORY, victims].map(|number| number.to_string());
             measure(stage, &["age", file, &blocks, &map_bytes, &victims])
         })?;
         progress::during("large: starting on the aged disk", |_| {

@@ -70,7 +70,7 @@ fn measure(stage: &Stage, aged: &mut AgedCluster) -> Result<Vec<Figure>> {
             "full_percent",
             100.0 * aged.metric("cairn_disk_used_bytes")? / aged.metric("cairn_disk_capacity_bytes")?,
         ),
-        ("map_memory_mib", MAP_MEMORY.1 as f64 / MIB),
+        ("map_memory_mib", MAP_MEMORY as f64 / MIB),
     ];
     figures.extend(progress::during(
         &format!("large: {} s of load", stage.large.load_seconds),
