@@ -165,18 +165,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         ensure!(options.before.is_none(), "--before is for the suite raw");
         return data::run(options);
     }
-    for section in &options.section {
-        ensure!(
-            options.state == Some(State::Aged),
-            "--section is for --suite data, --profile and --state aged: fresh disks have no sections"
-        );
-        let names: [&str; 2] = aged::SECTIONS.map(|(name, _)| name);
-        ensure!(
-            names.contains(&section.as_str()),
-            "aged disks have no section '{section}': they have {}",
-            names.join(" and ")
-        );
-    }
+    aged::check_sections(options)?;
     ensure!(
         options.disk_mib.is_none_or(|mib| mib << 20 >= 2 * REGION_BYTES),
         "--disk-mib must be at least 2048 for the suite raw: its volume has 1 GiB"

@@ -12,13 +12,13 @@ mod sequence;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cairn_support::progress;
 
 use super::own::{Build, Volume};
 use super::peers::{Longhorn, OsdImage, REPLICAS};
 use super::report::{Age, Row};
-use super::{Options, overlap};
+use super::{Options, State, overlap};
 use ageing::{Aged, Recipe};
 use cap::Cap;
 use device::Device;
@@ -26,7 +26,7 @@ use scale::Scale;
 use sequence::Sequence;
 
 /// The names for `--section`, and their replicas.
-pub(super) const SECTIONS: [(&str, usize); 2] = [("three-replicas", REPLICAS), ("one-replica", 1)];
+const SECTIONS: [(&str, usize); 2] = [("three-replicas", REPLICAS), ("one-replica", 1)];
 
 /// The other systems after ageing.
 type Others = (OsdImage, (Longhorn, Age));
@@ -40,6 +40,23 @@ pub(super) struct Section<'a> {
     replicas: usize,
     /// With one replica.
     cap: Option<Cap>,
+}
+
+/// Refuses sections that the suite lacks.
+pub(super) fn check_sections(options: &Options) -> Result<()> {
+    let names: [&str; 2] = SECTIONS.map(|(name, _)| name);
+    for section in &options.section {
+        ensure!(
+            options.state == Some(State::Aged),
+            "--section is for --suite data, --profile and --state aged: fresh disks have no sections"
+        );
+        ensure!(
+            names.contains(&section.as_str()),
+            "aged disks have no section '{section}': they have {}",
+            names.join(" and ")
+        );
+    }
+    Ok(())
 }
 
 /// The sections that were asked for. This fails at once if the machine cannot run them.
