@@ -61,7 +61,7 @@ fn a_setting_wins_and_is_reported_once_the_data_outgrows_it() -> Result<()> {
         ..ClusterOptions::default()
     };
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
-    cluster.engines[0].config.map_memory = Some("256KiB");
+    cluster.engines[0].config.map_memory = Some(256 << 10);
     cluster.found(3 << 30)?;
     await_metric(&cluster, "cairn_map_memory_shortfall_bytes", &[0])?;
     stalls::ok(|| {

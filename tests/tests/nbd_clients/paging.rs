@@ -7,8 +7,7 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions};
 
 /// Written block by block in no order it needs a map of twice the memory.
 const VOLUME_MIB: u64 = 128;
-const MAP_MEMORY: &str = "256KiB";
-const MAP_MEMORY_BYTES: f64 = 262_144.0;
+const MAP_MEMORY: u64 = 256 << 10;
 
 #[test]
 fn a_map_that_does_not_fit_is_read_back() -> Result<()> {
@@ -56,7 +55,7 @@ fn frugal(cluster: &Cluster) -> Result<()> {
     for engine in &cluster.engines {
         let page = Page::fetch(engine.config.at(engine.config.metrics))?;
         let bytes = page.sum("cairn_map_memory_bytes").context("no metric of memory")?;
-        ensure!(bytes <= 2.0 * MAP_MEMORY_BYTES, "the maps take {bytes} bytes");
+        ensure!(bytes <= 2.0 * MAP_MEMORY as f64, "the maps take {bytes} bytes");
         read += page.sum("cairn_map_pages_read_total").context("no metric of reads")?;
     }
     eprintln!("{read} parts of maps were read back");
