@@ -129,6 +129,11 @@ impl Cluster {
         for index in 0..self.engines.len() {
             self.format(index, disk_bytes)?;
         }
+        self.found_formatted()
+    }
+
+    /// The same, with disks that are formatted already.
+    pub fn found_formatted(&mut self) -> Result<()> {
         self.start_engines()?;
         self.init()?;
         self.wait_ready()

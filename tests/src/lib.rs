@@ -6,6 +6,7 @@
 
 pub mod binaries;
 pub mod browser;
+pub mod cgroup;
 pub mod chaos;
 pub mod cluster;
 pub mod command;

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use cairn_tests::cgroup::{ROOT, is_version_2};
 use cairn_tests::wait;
 
 use super::plan::{Node, Plan, group_prefix};
 
-/// Where the kernel shows control groups.
-pub(super) const ROOT: &str = "/sys/fs/cgroup";
 /// How long the kernel may take to let go of a group whose processes were killed.
 const EMPTY_LIMIT: Duration = Duration::from_secs(30);
 
@@ -61,7 +60,7 @@ fn remove_tree(group: &Path) -> Result<()> {
 
 /// One folder with version 2; one for each controller with version 1, where several names may lead to the same one.
 fn hierarchies() -> Result<Vec<PathBuf>> {
-    if Path::new(ROOT).join("cgroup.controllers").exists() {
+    if is_version_2() {
         return Ok(vec![PathBuf::from(ROOT)]);
     }
     let entries = fs::read_dir(ROOT).with_context(|| format!("{ROOT}: are control groups mounted?"))?;

@@ -10,10 +10,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cairn_tests::cgroup::{group, is_version_2, write};
 use clap::Args;
 
 use super::Cluster;
-use super::groups::{self, ROOT};
+use super::groups;
 use super::plan::{Node, group_prefix};
 
 const RENEWAL: Duration = Duration::from_secs(1);
@@ -76,21 +77,6 @@ impl Throttle {
         let server = cluster.control_plane()?.child(SERVER).context("no API server runs")?;
         write(&own, "cgroup.procs", &server.id().to_string())
     }
-}
-
-fn is_version_2() -> bool {
-    Path::new(ROOT).join("cgroup.controllers").exists()
-}
-
-fn group(controller: &str, name: &str) -> PathBuf {
-    Path::new(ROOT)
-        .join(if is_version_2() { "" } else { controller })
-        .join(name)
-}
-
-fn write(group: &Path, file: &str, value: &str) -> Result<()> {
-    let path: PathBuf = group.join(file);
-    fs::write(&path, value).with_context(|| format!("cannot write '{value}' to {}", path.display()))
 }
 
 /// A quota that is set already is left alone: each write would refill it.
