@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cairn_support::progress;
 
+use super::load::Load;
 use super::peers::{self, Ceph, Hosts, Longhorn, Peer, Shape};
 use super::report::Row;
 use super::workload::{FRESH, Schedule, Workload};
@@ -69,13 +70,8 @@ fn in_turn(systems: &[Box<dyn Peer>], workload: &Workload, schedule: Schedule) -
     for round in 1..=schedule.rounds {
         for (system, measured) in systems.iter().zip(&mut rounds) {
             sleep(REST);
-            measured.push(peers::round(
-                system.as_ref(),
-                workload,
-                &(0..REGION_BYTES),
-                schedule,
-                round,
-            )?);
+            let loads: Vec<(&'static str, Load)> = workload.loads(&(0..REGION_BYTES), schedule, round);
+            measured.push(peers::round(system.as_ref(), &loads, round)?);
         }
     }
     Ok(rounds.into_iter().flat_map(Row::median).collect())

@@ -52,25 +52,21 @@ pub(super) struct Load {
 impl Load {
     /// Writes the first `bytes` of a volume once, in order.
     pub(super) const fn fill(bytes: u64) -> Self {
-        Self {
-            operation: Operation::Write,
-            access: Access::Sequential,
-            block_bytes: 1 << 20,
-            depth: 8,
-            range: 0..bytes,
-            seed: 0,
-            rate: None,
-            seconds: UNTIMED_SECONDS,
-            bytes_max: bytes,
-        }
+        Self::in_order(0..bytes)
     }
 
     /// Writes `range` once, in order.
     pub(super) const fn in_order(range: Range<u64>) -> Self {
         Self {
+            operation: Operation::Write,
+            access: Access::Sequential,
+            block_bytes: 1 << 20,
+            depth: 8,
             bytes_max: range.end - range.start,
             range,
-            ..Self::fill(0)
+            seed: 0,
+            rate: None,
+            seconds: UNTIMED_SECONDS,
         }
     }
 

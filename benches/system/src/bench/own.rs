@@ -68,9 +68,7 @@ impl Volume {
             for path in cluster.engines.iter().flat_map(|engine| &engine.config.disks) {
                 disk::format(path, format, |_, _| {})?;
             }
-            cluster.start_engines()?;
-            cluster.init()?;
-            cluster.wait_ready()?;
+            cluster.found_formatted()?;
         } else {
             cluster.found(shape.disk_bytes)?;
         }

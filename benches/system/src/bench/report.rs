@@ -55,10 +55,13 @@ pub(super) struct Age {
     pub(super) cache_bytes: Option<u64>,
     /// How many times the block map exceeds that cache.
     pub(super) map_over_cache: Option<f64>,
+    /// The speed of the machine's disk, around the system's turn.
+    pub(super) raw_iops_before: f64,
+    pub(super) raw_iops_after: f64,
 }
 
 /// The columns of [`ages`].
-pub(super) const AGE_HEAD: [&str; 7] = [
+pub(super) const AGE_HEAD: [&str; 8] = [
     "system",
     "data, MiB",
     "random writes",
@@ -66,6 +69,7 @@ pub(super) const AGE_HEAD: [&str; 7] = [
     "device used",
     "cache, KiB",
     "map / cache",
+    "raw IOPS",
 ];
 
 /// A line for each system that was aged.
@@ -83,6 +87,7 @@ pub(super) fn ages(rows: &[Row]) -> Vec<Vec<String>> {
                 .map_or_else(String::new, |bytes| (bytes >> 10).to_string()),
             age.map_over_cache
                 .map_or_else(String::new, |times| format!("{times:.1}")),
+            format!("{:.0} / {:.0}", age.raw_iops_before, age.raw_iops_after),
         ])
     };
     System::REPLICATED

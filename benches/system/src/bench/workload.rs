@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::Range;
 
-use super::load::{Access, Load, Operation};
+use super::load::{Access, Load, Operation, UNTIMED_SECONDS};
 
 /// One line of the benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,8 +19,20 @@ pub(super) struct Workload {
     /// The most that all rounds move together, whatever the time, so that a fresh disk needs no garbage collection. At
     /// queue depth 1 each block costs two on disk (a header and the payload), at 32 less than 1.3.
     bytes_max: u64,
+    aged_round: AgedRound,
     /// What a second client does at the same time. It gets a line of its own.
     beside: Option<&'static Workload>,
+}
+
+/// What ends a round on aged disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AgedRound {
+    /// The same as on fresh ones.
+    Time,
+    /// Its bytes, so that all systems collect as much garbage.
+    Bytes,
+    /// Its time, or the end of its own part of the range. Cairn would defragment what is read again and again.
+    Part,
 }
 
 pub(super) const READ: Workload = Workload {
@@ -31,6 +43,7 @@ pub(super) const READ: Workload = Workload {
     depth: 8,
     rate: None,
     bytes_max: 64 << 30,
+    aged_round: AgedRound::Part,
     beside: None,
 };
 pub(super) const WRITE: Workload = Workload {
@@ -49,6 +62,7 @@ const RANDREAD_QD1: Workload = Workload {
     access: Access::Random,
     block_bytes: 4096,
     depth: 1,
+    aged_round: AgedRound::Time,
     ..READ
 };
 const RANDREAD_QD32: Workload = Workload {
@@ -66,12 +80,14 @@ pub(super) const RANDWRITE_QD32: Workload = Workload {
     name: "randwrite-4k-qd32",
     depth: 32,
     bytes_max: 1536 << 20,
+    aged_round: AgedRound::Bytes,
     ..RANDWRITE_QD1
 };
 const RANDWRITE_LIMITED: Workload = Workload {
     name: "randwrite-4k-qd32-8000",
     depth: 32,
     rate: Some(8000),
+    aged_round: AgedRound::Bytes,
     ..RANDWRITE_QD1
 };
 const DATABASE: Workload = Workload {
@@ -100,17 +116,10 @@ pub(super) const FRESH: [Workload; 9] = [
     DATABASE,
 ];
 
-/// In the order of measuring on aged disks. The heaviest writes come first, before garbage collection can get ahead.
-/// [`WRITE`] and [`READ`] come after all these, because they undo the ageing.
-pub(super) const AGED_FIRST: [Workload; FRESH.len() - 2] = [
-    RANDWRITE_QD32,
-    RANDWRITE_LIMITED,
-    RANDWRITE_QD1,
-    DATABASE,
-    RANDREAD_QD1,
-    RANDREAD_QD32,
-    READ_OVERWRITTEN,
-];
+/// In the order of measuring on aged disks. The heaviest come first, before garbage collection can get ahead.
+pub(super) const AGED_WRITES: [Workload; 4] = [RANDWRITE_QD32, RANDWRITE_LIMITED, RANDWRITE_QD1, DATABASE];
+/// [`WRITE`] and [`READ`] come after these, because they undo the ageing.
+pub(super) const AGED_READS: [Workload; 3] = [RANDREAD_QD1, RANDREAD_QD32, READ_OVERWRITTEN];
 
 /// The lines that only aged disks have.
 pub(super) mod aged {
@@ -178,6 +187,28 @@ impl Workload {
         loads
     }
 
+    /// The same on aged disks, where a round of saturating writes has `round_bytes`.
+    pub(super) fn aged_loads(
+        &self,
+        range: &Range<u64>,
+        schedule: Schedule,
+        round: u32,
+        round_bytes: u64,
+    ) -> Vec<(&'static str, Load)> {
+        let mut loads: Vec<(&'static str, Load)> = self.loads(range, schedule, round);
+        let first: &mut Load = &mut loads[0].1;
+        match self.aged_round {
+            AgedRound::Time => {}
+            AgedRound::Bytes => (first.bytes_max, first.seconds) = (round_bytes, UNTIMED_SECONDS),
+            AgedRound::Part => {
+                let part: u64 = ((range.end - range.start) / u64::from(schedule.rounds)) >> 20 << 20;
+                first.range = range.start + part * u64::from(round - 1)..range.start + part * u64::from(round);
+                first.bytes_max = part;
+            }
+        }
+        loads
+    }
+
     /// The load of one round. It ends with its time, or when its share of the bytes is done.
     fn load(&self, range: Range<u64>, schedule: Schedule, round: u32) -> Load {
         let mut hasher: DefaultHasher = DefaultHasher::new();
@@ -216,11 +247,22 @@ mod tests {
 
     #[test]
     fn aged_disks_get_every_workload() {
-        assert!(
-            FRESH
-                .iter()
-                .all(|workload| AGED_FIRST.contains(workload) || [WRITE, READ].contains(workload))
-        );
+        let aged: Vec<Workload> = [&AGED_WRITES[..], &AGED_READS, &[WRITE, READ]].concat();
+        assert!(FRESH.iter().all(|workload| aged.contains(workload)));
+    }
+
+    #[test]
+    fn aged_rounds_of_long_reads_share_no_address() {
+        let schedule: Schedule = Schedule { seconds: 1, rounds: 3 };
+        let ranges: [Range<u64>; 3] = [1, 2, 3].map(|round| {
+            let range: Range<u64> = READ
+                .aged_loads(&(1 << 20..11 << 20), schedule, round, 0)
+                .remove(0)
+                .1
+                .range;
+            range.start >> 20..range.end >> 20
+        });
+        assert_eq!(ranges, [1..4, 4..7, 7..10]);
     }
 
     #[test]

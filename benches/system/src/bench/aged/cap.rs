@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cairn_tests::cgroup::{self, ROOT, is_version_2, write};
 
-const ROOT: &str = "/sys/fs/cgroup";
 /// For reads, and again for writes: the kernel has no limit for their sum.
 const IOPS: u64 = 3000;
 const BYTES_PER_S: u64 = 125 << 20;
@@ -18,13 +18,10 @@ pub(super) struct Cap {
 
 impl Cap {
     pub(super) fn new(disk_number: String) -> Result<Self> {
-        let mut parent: PathBuf = PathBuf::from(ROOT);
         if is_version_2() {
-            write(&parent, "cgroup.subtree_control", "+io")?;
-        } else {
-            parent.push("blkio");
+            write(Path::new(ROOT), "cgroup.subtree_control", "+io")?;
         }
-        let group: PathBuf = parent.join(format!("cairn-bench-{}", std::process::id()));
+        let group: PathBuf = cgroup::group("blkio", &format!("cairn-bench-{}", std::process::id()));
         fs::create_dir(&group).with_context(|| format!("cannot create {}, which needs root", group.display()))?;
         Ok(Self { group, disk_number })
     }
@@ -65,13 +62,4 @@ impl Drop for Cap {
         // An empty group that is left over does no harm.
         let _ = fs::remove_dir(&self.group);
     }
-}
-
-fn is_version_2() -> bool {
-    Path::new(ROOT).join("cgroup.controllers").exists()
-}
-
-fn write(group: &Path, file: &str, value: &str) -> Result<()> {
-    let path: PathBuf = group.join(file);
-    fs::write(&path, value).with_context(|| format!("cannot write '{value}' to {}", path.display()))
 }

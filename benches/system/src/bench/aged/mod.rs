@@ -6,6 +6,7 @@
 mod ageing;
 mod cap;
 mod device;
+mod probe;
 mod scale;
 mod sequence;
 
@@ -16,17 +17,19 @@ use anyhow::{Result, ensure};
 use cairn_support::progress;
 
 use super::own::{Build, Volume};
-use super::peers::{Longhorn, OsdImage, REPLICAS};
+use super::peers::{Ceph, Longhorn, OsdImage, REPLICAS};
 use super::report::{Age, Row};
 use super::{Options, State, overlap};
 use ageing::{Aged, Recipe};
 use cap::Cap;
 use device::Device;
+use probe::Probe;
 use scale::Scale;
 use sequence::Sequence;
 
-/// The names for `--section`, and their replicas.
-const SECTIONS: [(&str, usize); 2] = [("three-replicas", REPLICAS), ("one-replica", 1)];
+/// The names for `--section`.
+const THREE_REPLICAS: &str = "three-replicas";
+const ONE_REPLICA: &str = "one-replica";
 
 /// The other systems after ageing.
 type Others = (OsdImage, (Longhorn, Age));
@@ -37,14 +40,26 @@ pub(super) struct Section<'a> {
     dir: &'a Path,
     device: Device,
     scale: Scale,
-    replicas: usize,
-    /// With one replica.
-    cap: Option<Cap>,
+    kind: Kind,
+}
+
+enum Kind {
+    ThreeReplicas,
+    OneReplica(Cap),
+}
+
+impl Kind {
+    const fn replicas(&self) -> usize {
+        match self {
+            Self::ThreeReplicas => REPLICAS,
+            Self::OneReplica(_) => 1,
+        }
+    }
 }
 
 /// Refuses sections that the suite lacks.
 pub(super) fn check_sections(options: &Options) -> Result<()> {
-    let names: [&str; 2] = SECTIONS.map(|(name, _)| name);
+    let names: [&str; 2] = [THREE_REPLICAS, ONE_REPLICA];
     for section in &options.section {
         ensure!(
             options.state == Some(State::Aged),
@@ -63,27 +78,29 @@ pub(super) fn check_sections(options: &Options) -> Result<()> {
 pub(super) fn sections<'a>(dir: &'a Path, options: &'a Options) -> Result<Vec<Section<'a>>> {
     fs::create_dir_all(dir)?;
     let is_wanted = |name: &str| options.section.is_empty() || options.section.iter().any(|own| own == name);
-    let section = |replicas: usize| {
-        let device: Device = Device::below(dir)?;
+    let mut kinds: Vec<Kind> = Vec::from_iter(is_wanted(THREE_REPLICAS).then_some(Kind::ThreeReplicas));
+    if is_wanted(ONE_REPLICA) {
+        kinds.push(Kind::OneReplica(Cap::new(Device::below(dir)?.disk_number()?)?));
+    }
+    let section = |kind: Kind| {
         Ok(Section {
             options,
             dir,
+            device: Device::below(dir)?,
             scale: Scale {
                 segment_bytes: options.segment_mib << 20,
             },
-            replicas,
-            cap: (replicas == 1).then(|| Cap::new(device.disk_number()?)).transpose()?,
-            device,
+            kind,
         })
     };
-    let wanted = SECTIONS.into_iter().filter(|(name, _)| is_wanted(name));
-    wanted.map(|(_, replicas)| section(replicas)).collect()
+    kinds.into_iter().map(section).collect()
 }
 
 impl Section<'_> {
     /// Ages the systems, measures one after the other, and removes them.
     pub(super) fn measure(&self, builds: &[Build]) -> Result<Vec<Row>> {
-        let (scale, replicas): (Scale, usize) = (self.scale, self.replicas);
+        let (scale, replicas): (Scale, usize) = (self.scale, self.kind.replicas());
+        let probe: Probe = Probe::new(self.dir)?;
         let own: Recipe = Recipe::whole(scale);
         let theirs: Recipe = match self.options.age_percent {
             Some(percent) => Recipe::short(scale, percent),
@@ -98,37 +115,46 @@ impl Section<'_> {
         };
         let (volume, others): (Volume, Option<Others>) =
             overlap::prepare("ageing the volume of cairn", || begin(&builds[0]), others)?;
-        let mut rows: Vec<Row> = self.rows(own.end_cairn(volume)?, &cairn_dir)?;
+        let mut rows: Vec<Row> = self.rows(&probe, &cairn_dir, || own.end_cairn(volume))?;
         for build in &builds[1..] {
             let volume: Volume = progress::during("ageing the volume of the other build", |_| begin(build))?;
-            rows.extend(self.rows(own.end_cairn(volume)?, &cairn_dir)?);
+            rows.extend(self.rows(&probe, &cairn_dir, || own.end_cairn(volume))?);
         }
         if let Some((image, longhorn)) = others {
-            rows.extend(self.rows(self.warm(longhorn)?, &longhorn_dir)?);
-            rows.extend(self.rows(self.warm(theirs.ceph(&image, &ceph_dir, replicas)?)?, &ceph_dir)?);
+            rows.extend(self.rows(&probe, &longhorn_dir, || self.warm(longhorn))?);
+            let ceph: (Ceph, Age) = theirs.ceph(&image, &ceph_dir, replicas)?;
+            rows.extend(self.rows(&probe, &ceph_dir, || self.warm(ceph))?);
         }
         Ok(rows)
     }
 
     fn warm<S: Aged>(&self, aged: (S, Age)) -> Result<(S, Age)> {
-        self.device.rest()?;
         ageing::warm_up(&aged.0, self.scale)?;
         Ok(aged)
     }
 
-    /// Measures a system, and removes it with its directory.
-    fn rows(&self, (system, age): (impl Aged, Age), dir: &Path) -> Result<Vec<Row>> {
+    /// Measures a system directly after `last_writes`, and removes it with its directory.
+    fn rows<S: Aged>(
+        &self,
+        probe: &Probe,
+        dir: &Path,
+        last_writes: impl FnOnce() -> Result<(S, Age)>,
+    ) -> Result<Vec<Row>> {
+        self.device.rest()?;
+        let raw_iops_before: f64 = probe.recovered_iops()?;
+        let (system, mut age): (S, Age) = last_writes()?;
         let sequence: Sequence<'_> = Sequence {
             system: &system,
-            replicas: self.replicas,
+            replicas: self.kind.replicas(),
             device: &self.device,
             scale: self.scale,
             schedule: self.options.schedule(),
         };
-        let mut rows: Vec<Row> = match &self.cap {
-            Some(cap) => sequence.one_replica(cap)?,
-            None => sequence.three_replicas()?,
+        let mut rows: Vec<Row> = match &self.kind {
+            Kind::ThreeReplicas => sequence.three_replicas()?,
+            Kind::OneReplica(cap) => sequence.one_replica(cap)?,
         };
+        (age.raw_iops_before, age.raw_iops_after) = (raw_iops_before, probe.iops()?);
         rows.iter_mut().for_each(|row| row.age = Some(age));
         // A whole run takes an hour.
         super::report::print_aged(&rows);

@@ -1,7 +1,7 @@
 //! What is measured on an aged system, and in which order.
 //!
-//! There are two kinds of rows. Random requests directly follow each other, and so compete with the work that earlier ones have
-//! deferred. Long writes and snapshots are measured from rest to rest, so that the work that they defer is counted.
+//! There are two kinds of rows. Random writes directly follow each other, and so compete with the work that earlier ones have
+//! deferred. Reads begin once that is done. Long writes and snapshots are measured from rest to rest, so that the work that they defer is counted.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -13,10 +13,12 @@ use super::ageing::Aged;
 use super::cap::Cap;
 use super::device::{Counters, Device};
 use super::scale::Scale;
-use crate::bench::load::{Access, Load, Operation, UNTIMED_SECONDS};
+use crate::bench::load::{Load, Operation};
 use crate::bench::peers;
 use crate::bench::report::Row;
-use crate::bench::workload::{AGED_FIRST, RANDWRITE_QD32, READ, READ_OVERWRITTEN, Schedule, WRITE, Workload, aged};
+use crate::bench::workload::{
+    AGED_READS, AGED_WRITES, RANDWRITE_QD32, READ, READ_OVERWRITTEN, Schedule, WRITE, Workload, aged,
+};
 
 /// Each *hour* takes a snapshot, deletes the oldest beyond those that are kept, and overwrites 1/200 of the data at random.
 const HOURS: u64 = 5;
@@ -35,8 +37,11 @@ impl Sequence<'_> {
     pub(super) fn three_replicas(&self) -> Result<Vec<Row>> {
         let (scale, data): (Scale, Range<u64>) = (self.scale, 0..self.scale.data_bytes());
         let mut rows: Vec<Row> = Vec::new();
-        for workload in &AGED_FIRST {
-            rows.extend(self.rounds(workload, &data)?);
+        for workloads in [&AGED_WRITES[..], &AGED_READS] {
+            for workload in workloads {
+                rows.extend(self.rounds(workload, &data)?);
+            }
+            self.device.rest()?;
         }
         rows.push(self.long_write(aged::BURST, scale.burst())?);
         rows.push(self.long_write(aged::GROWTH, scale.growth())?);
@@ -73,19 +78,10 @@ impl Sequence<'_> {
     /// The median round.
     fn rounds(&self, workload: &Workload, range: &Range<u64>) -> Result<Vec<Row>> {
         let round = |round: u32| {
-            let mut loads: Vec<(&'static str, Load)> = workload.loads(range, self.schedule, round);
-            let first: &mut Load = &mut loads[0].1;
-            if first.is_write() && first.depth > 1 {
-                (first.bytes_max, first.seconds) = (self.scale.round_bytes(), UNTIMED_SECONDS);
-            } else if first.access == Access::Sequential {
-                // Cairn would defragment what is read again and again.
-                let part: u64 = ((range.end - range.start) / u64::from(self.schedule.rounds)) >> 20 << 20;
-                first.range = range.start + part * u64::from(round - 1)..range.start + part * u64::from(round);
-                first.bytes_max = part;
-            }
-            let title: String = format!("{} on {}, round {round}", workload.name, self.system.system().name());
+            let loads: Vec<(&'static str, Load)> =
+                workload.aged_loads(range, self.schedule, round, self.scale.round_bytes());
             let before: Counters = self.device.counters()?;
-            let mut rows: Vec<Row> = progress::during(&title, |_| peers::measure(self.system, &loads))?;
+            let mut rows: Vec<Row> = peers::round(self.system, &loads, round)?;
             if let [row] = &mut rows[..] {
                 let copies: usize = if loads[0].1.is_write() { self.replicas } else { 1 };
                 row.traffic = Some(self.device.counters()?.since(before, row.figures.bytes * copies as u64));

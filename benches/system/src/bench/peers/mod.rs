@@ -12,7 +12,6 @@ mod page;
 mod server;
 mod socket;
 
-use std::ops::Range;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ use cairn_tests::procfs;
 use super::REGION_BYTES;
 use super::load::Load;
 use super::report::{Row, System};
-use super::workload::{Schedule, Workload};
 use server::Stopped;
 
 pub(super) use ceph::{Ceph, OsdImage};
@@ -136,16 +134,10 @@ pub(super) fn filled<P: Peer>(peer: P) -> Result<P> {
     Ok(peer)
 }
 
-/// One round of a workload on `range` of the volume: a row for each of its clients.
-pub(super) fn round(
-    peer: &dyn Peer,
-    workload: &Workload,
-    range: &Range<u64>,
-    schedule: Schedule,
-    round: u32,
-) -> Result<Vec<Row>> {
-    let title: String = format!("{} on {}, round {round}", workload.name, peer.system().name());
-    progress::during(&title, |_| measure(peer, &workload.loads(range, schedule, round)))
+/// One round of a workload: a row for each of its clients.
+pub(super) fn round(peer: &dyn Peer, loads: &[(&'static str, Load)], round: u32) -> Result<Vec<Row>> {
+    let title: String = format!("{} on {}, round {round}", loads[0].0, peer.system().name());
+    progress::during(&title, |_| measure(peer, loads))
 }
 
 /// Runs the named loads at the same time. The CPU time of all servers is divided evenly among all requests.

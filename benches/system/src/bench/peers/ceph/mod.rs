@@ -82,6 +82,8 @@ fn configuration(dir: &Path, monitor: SocketAddr, osd_settings: &str) -> String 
          bluestore_block_create = false\n\
          bluestore_block_db_create = false\n\
          bluestore_debug_enforce_settings = ssd\n\
+         osd_snap_trim_sleep_hdd = 0\n\
+         osd_snap_trim_sleep_hybrid = 0\n\
          osd_op_num_shards = 8\n\
          osd_op_num_threads_per_shard = 2\n\
          osd_memory_target = 2147483648\n\
