@@ -1,6 +1,5 @@
 //! Ages each system with the same writes, and gives it caches in the proportion of a 4 TiB disk.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -132,9 +131,7 @@ impl Recipe {
 
     /// It is aged once on each machine.
     pub(super) fn osd_image(&self) -> Result<OsdImage> {
-        let mut hasher: DefaultHasher = DefaultHasher::new();
-        format!("{:?}", (self.scale.shape(1), &self.loads)).hash(&mut hasher);
-        OsdImage::kept(&format!("{:016x}", hasher.finish()), self.scale.shape(1), |ceph| {
+        OsdImage::kept(&format!("{:?}", self.loads), self.scale.shape(1), |ceph| {
             self.apply(ceph)
         })
     }

@@ -15,7 +15,7 @@ use crate::bench::report::Traffic;
 
 const SECTOR_BYTES: u64 = 512;
 const POLL: Duration = Duration::from_millis(100);
-/// Idle systems write less than this between two polls.
+/// Idle systems move less than this between two polls.
 const IDLE_BYTES: u64 = 512 << 10;
 /// No system pauses its background work for so long.
 const QUIET: Duration = Duration::from_secs(3);
@@ -88,15 +88,18 @@ impl Device {
         Counters::parse(&fs::read_to_string(&path)?).with_context(|| format!("{path} has too few fields"))
     }
 
-    /// Waits until hardly anything is written or discarded, and returns since when that is so.
+    /// Waits until hardly anything is read, written or discarded, and returns since when that is so.
     pub(super) fn rest(&self) -> Result<Instant> {
-        let changed = || self.counters().map(|all| all.written_bytes + all.discarded_bytes);
+        let changed = || {
+            self.counters()
+                .map(|all| all.read_bytes + all.written_bytes + all.discarded_bytes)
+        };
         let start: Instant = Instant::now();
         let (mut busy, mut before): (Instant, u64) = (start, changed()?);
         while busy.elapsed() < QUIET {
             ensure!(
                 start.elapsed() < REST_LIMIT,
-                "device {} is still being written after {REST_LIMIT:?}: stop other programs that use it",
+                "device {} is still busy after {REST_LIMIT:?}: stop other programs that use it",
                 self.number
             );
             sleep(POLL);

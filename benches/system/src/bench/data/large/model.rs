@@ -62,7 +62,7 @@ fn longest_turn(stage: &Stage, arguments: &[&str]) -> Result<u64> {
         .args([
             "--instr-atstart=no",
             "--toggle-collect=*Solo<*>::turn",
-            "--zero-before=*Solo<*>::step_timed",
+            "--zero-before=cairn_benches::solo::Solo<D>::step_timed",
         ])
         .arg("--dump-before=cairn_bench_core::long_turn")
         .arg(stage.core_bench()?)

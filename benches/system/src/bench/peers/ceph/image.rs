@@ -5,6 +5,7 @@
 //! identity, and Ceph then finds all placement groups complete on it.
 
 use std::fs;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -33,11 +34,17 @@ const NUMBER_OFFSET: usize = 6 + 16;
 pub(in crate::bench) struct OsdImage(PathBuf);
 
 impl OsdImage {
-    /// The image called `name`. If this machine lacks it, a new cluster gets `prepare` and becomes it.
-    pub(in crate::bench) fn kept(name: &str, shape: Shape, prepare: impl FnOnce(&Ceph) -> Result<()>) -> Result<Self> {
+    /// The image that `recipe` describes. If this machine lacks it, a new cluster gets `prepare` and becomes it.
+    pub(in crate::bench) fn kept(
+        recipe: &str,
+        shape: Shape,
+        prepare: impl FnOnce(&Ceph) -> Result<()>,
+    ) -> Result<Self> {
         let version: String = Tool::new("ceph-osd").arg("--version").ok()?.stdout;
         let version: &str = version.split(' ').nth(2).context("ceph-osd names no version")?;
-        let dir: PathBuf = target_dir().join("peers").join(format!("ceph-{version}-{name}"));
+        let mut hasher: DefaultHasher = DefaultHasher::new();
+        (recipe, format!("{shape:?}"), ROCKSDB_BYTES, FAST_SETTINGS).hash(&mut hasher);
+        let dir: PathBuf = target_dir().join(format!("peers/ceph-{version}-{:016x}", hasher.finish()));
         if dir.exists() {
             println!("taking Ceph's aged OSD from {}", dir.display());
             return Ok(Self(dir));
