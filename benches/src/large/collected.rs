@@ -76,7 +76,8 @@ struct Client {
 
 /// Ages a disk of so many segments with `pattern`, and returns what that costs. Long writes follow the uniform ones.
 pub fn measure(pattern: Pattern, segments: u64, fill_percent: u64) -> Value {
-    let mut client: Client = Client::filled(segments, fill_percent);
+    let geometry: Geometry = geometry(segments);
+    let mut client: Client = Client::filled(Solo::new(geometry, limits(&geometry), DiskModel::FLASH), fill_percent);
     client.overwrite(pattern, AGEINGS * client.blocks);
     // A database's cold segments are collected in waves, about two overwrites apart.
     let counted: u64 = if pattern == Pattern::Database {
@@ -118,6 +119,10 @@ pub fn measure(pattern: Pattern, segments: u64, fill_percent: u64) -> Value {
     })
 }
 
+fn geometry(segments: u64) -> Geometry {
+    Geometry::for_device(segments * SEGMENT_BYTES, SEGMENT_BYTES).expect("a valid layout")
+}
+
 /// The limits of a 4 TiB disk, scaled to this one.
 fn limits(geometry: &Geometry) -> Limits {
     let large: Geometry = Geometry::for_device(LARGE_BYTES, SEGMENT_SIZE_DEFAULT).expect("a valid layout");
@@ -131,9 +136,7 @@ fn limits(geometry: &Geometry) -> Limits {
 }
 
 impl Client {
-    fn filled(segments: u64, fill_percent: u64) -> Self {
-        let geometry: Geometry = Geometry::for_device(segments * SEGMENT_BYTES, SEGMENT_BYTES).expect("a valid layout");
-        let mut solo: Solo = Solo::new(geometry, limits(&geometry), DiskModel::FLASH);
+    fn filled(mut solo: Solo, fill_percent: u64) -> Self {
         let capacity: u64 = solo.space().capacity_blocks;
         solo.create_volume(VOLUME, 2 * capacity);
         let mut client: Self = Self {
@@ -244,5 +247,26 @@ impl Client {
             .requests
             > 0
         {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A small disk has about as many zones as its pool has segments.
+    #[test]
+    fn growth_is_not_stalled_when_many_heads_fill_up_together() {
+        let slow: DiskModel = DiskModel {
+            bytes_per_s: 250 << 20,
+            ..DiskModel::FLASH
+        };
+        let mut client: Client = Client::filled(Solo::new(geometry(256), Limits::default(), slow), 80);
+        client.overwrite(Pattern::Uniform, client.blocks / 2);
+        client.rest();
+        let latencies: Vec<u64> = client.write_in_order(client.blocks, client.capacity / 7);
+        let longest_ms: u64 = latencies.last().unwrap() / 1_000_000;
+        // It is over 500 ms if the heads take segments of the reserve.
+        assert!(longest_ms < 300, "{longest_ms} ms");
     }
 }

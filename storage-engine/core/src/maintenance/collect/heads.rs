@@ -6,8 +6,9 @@
 //! checkpoints are told of all those. It also leaves no gap between a segment's chunks after a crash.
 //!
 //! # Many heads need no more space than one
-//! A further head opens only from the burst pool, never from the reserve. A zone that cannot get a segment *spills* into another head, so
-//! collection waits for a free segment only when all heads are full, as it would with one. Garbage in an open segment cannot be collected.
+//! While another head has room, a head takes a segment only from the burst pool. Heads fill at about the same rate, and many need one at
+//! once: from the reserve, that would stall writers until as many victims are emptied. A zone that gets no segment *spills* into another
+//! head, so collection needs the reserve only when all heads are full, as it would with one. Garbage in an open segment cannot be collected.
 //! So if writers are short of space and no victim is left, all heads but one are closed.
 
 use std::ops::Range;
@@ -82,12 +83,8 @@ impl ColdHeads {
                 .saturating_sub(NAMES_BLOCKS_MAX);
             (left >= piece_blocks.max(CHUNK_BLOCKS_MIN)).then_some((left, head))
         };
-        let floor: usize = match self.heads[zone].segment() {
-            Some(_) => context.ledger.collection_floor(),
-            None => context.ledger.reserve(),
-        };
-        let own: Option<(u64, usize)> =
-            room(zone).or_else(|| (context.log.free_segments_count() > floor).then_some((CHUNK_BLOCKS_MAX, zone)));
+        let is_affordable: bool = context.log.free_segments_count() > context.ledger.pool_end();
+        let own: Option<(u64, usize)> = room(zone).or(is_affordable.then_some((CHUNK_BLOCKS_MAX, zone)));
         let found: Option<(u64, usize)> = own.or_else(|| (0..ZONES_MAX).filter_map(room).max());
         let (blocks, head): (u64, usize) = found.unwrap_or((CHUNK_BLOCKS_MAX, zone));
         (!self.is_busy(head)).then_some(Target {
@@ -108,7 +105,7 @@ impl ColdHeads {
         self.chunks
             .push((target.head, Chunk::write(context, &mut self.heads[target.head], items)?));
         if target.is_last_resort {
-            // Or each of the full ones would claim a segment of the reserve.
+            // The others are full, and can become victims only once they are closed.
             self.close(context, |_| true);
         }
         if mutated!(context.seeded, OpenHeadFreed) {
