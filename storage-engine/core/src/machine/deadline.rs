@@ -30,7 +30,7 @@ impl Running {
             self.reverter.next_deadline(),
             Some(self.collector.resumes()),
             Some(self.collector.log_resumes()),
-            self.context.discards.next_deadline(),
+            self.context.discard_deadline(),
             self.context.catch_up.next_deadline(),
             self.context.throttle.next_deadline(),
             self.context.background_deadline(),

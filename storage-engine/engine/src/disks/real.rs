@@ -169,6 +169,7 @@ impl DiskBackend for Reactors {
             DiscardSupport::PunchesHoles => config.discard.unwrap_or(false),
             DiscardSupport::Native => config.discard.unwrap_or(true),
         };
+        tracing::info!(disk = %label.disk, discard = discards, "chose whether to discard freed segments");
         let mut core = Core::new(CoreConfig {
             cluster: label.cluster,
             node: label.node,

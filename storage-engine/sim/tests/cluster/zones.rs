@@ -269,6 +269,40 @@ fn freed_segments_are_discarded_but_for_their_headers_and_either_anchor_is_still
 }
 
 #[test]
+fn discards_that_block_the_device_for_seconds_still_leave_clients_most_of_its_time() {
+    let discards: SpaceSettings = SpaceSettings {
+        discards: true,
+        ..SpaceSettings::default()
+    };
+    let mut aged: Aged = Aged::new(64, discards);
+    aged.cluster.setup.discard_latency = (8000 * MILLISECOND, 8000 * MILLISECOND);
+    let (offset, length): (u64, u64) = (SLOT_BYTES, aged.filled * SLOT_BYTES);
+    aged.cluster
+        .call(0, aged.device, BlockOp::Trim { offset, length })
+        .unwrap();
+    let geometry: Geometry = aged.cluster.nodes[0].config.geometry;
+    let (mut blocked, samples): (u32, u32) = (0, 3000);
+    for _ in 0..samples {
+        let is_discarded = |segment: u32| aged.cluster.nodes[0].disk.is_writing(geometry.segment_end(segment) - 1);
+        if (0..geometry.segment_count).any(is_discarded) {
+            blocked += 1;
+        } else {
+            read_bytes(aged.cluster.call(
+                0,
+                aged.device,
+                BlockOp::Read {
+                    offset: 0,
+                    length: 4096,
+                },
+            ));
+        }
+        aged.cluster.run(Duration::from_millis(100));
+    }
+    // A tenth, and the last discard, whose pause is not over.
+    assert!((samples / 20..samples / 7).contains(&blocked), "{blocked} of {samples}");
+}
+
+#[test]
 fn the_log_passes_over_a_hung_discard_and_a_start_still_notices_a_lost_header_write_behind_it() {
     // With so long a log, nothing else causes a checkpoint.
     let discards: SpaceSettings = SpaceSettings {

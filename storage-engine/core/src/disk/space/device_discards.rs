@@ -26,8 +26,8 @@ use crate::time::Timestamp;
 
 /// The pause after a discard while the disk has clients, as a multiple of what it took. Some devices serve nothing else during one.
 const PAUSE: u32 = 9;
-/// A discard that hung says nothing about the next.
-const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
+/// A discard that takes longer has hung, which says nothing about the next.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// So many of the segments that the log takes next are left alone, and so many more than writers need stay free.
 const NEXT_SEGMENTS: usize = 2;
 
@@ -41,20 +41,27 @@ pub(crate) struct DeviceDiscards {
     /// Whether a checkpoint, and a warning, have told of the one in flight.
     is_recorded: bool,
     is_reported: bool,
-    next: Timestamp,
+    /// When the next may start on a disk without clients, and on one with them. Which it is shows only after the last has ended, because
+    /// that may have blocked them all.
+    next_if_idle: Timestamp,
+    next_if_busy: Timestamp,
 }
 
 impl DeviceDiscards {
     pub(crate) const fn is_in_flight(&self) -> bool {
         self.in_flight.is_some()
     }
-
-    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        (!self.due.is_empty()).then_some(self.next)
-    }
 }
 
 impl DiskContext {
+    /// When the next discard may start, if one is due.
+    pub(crate) fn discard_deadline(&self) -> Option<Timestamp> {
+        (!self.discards.due.is_empty()).then(|| match self.throttle.has_clients(self.now) {
+            true => self.discards.next_if_busy,
+            false => self.discards.next_if_idle,
+        })
+    }
+
     pub(crate) fn is_discarding(&self, segment: u32) -> bool {
         self.discards.in_flight.is_some()
             && self.discards.taken == Some(segment)
@@ -78,11 +85,7 @@ impl DiskContext {
         self.watch_discard();
         // One that does not read back is quarantined instead of freed.
         let is_taken: bool = self.discards.taken.is_some_and(|taken| self.segments.is_dead(taken));
-        if self.discards.due.is_empty()
-            || is_taken
-            || self.discards.in_flight.is_some()
-            || self.now < self.discards.next
-        {
+        if self.discard_deadline().is_none_or(|next| self.now < next) || is_taken || self.discards.in_flight.is_some() {
             return;
         }
         let floor: usize = self.ledger.needed() + NEXT_SEGMENTS;
@@ -124,7 +127,7 @@ impl DiskContext {
             self.discards.is_recorded = true;
             self.checkpoint_needs.request();
         }
-        if self.now.since(since) >= PAUSE_TIME_MAX && !std::mem::replace(&mut self.discards.is_reported, true) {
+        if self.now.since(since) >= HUNG_AFTER && !std::mem::replace(&mut self.discards.is_reported, true) {
             tracing::warn!(disk = %self.config.disk, "a discard has not ended for 10 s: check the device, or set discard = false");
         }
     }
@@ -134,8 +137,8 @@ impl DiskContext {
         let Some((_, since)) = self.discards.in_flight.take_if(|(own, _)| *own == io) else {
             return false;
         };
-        let pause: u32 = if self.throttle.has_clients(self.now) { PAUSE } else { 1 };
-        self.discards.next = self.now.after((self.now.since(since) * pause).min(PAUSE_TIME_MAX));
+        let took: Duration = self.now.since(since).min(HUNG_AFTER);
+        (self.discards.next_if_idle, self.discards.next_if_busy) = (self.now.after(took), self.now.after(took * PAUSE));
         true
     }
 }
