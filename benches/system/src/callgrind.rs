@@ -32,3 +32,12 @@ pub(crate) fn total(profile: &str) -> Option<u64> {
         .parse()
         .ok()
 }
+
+/// How often one profile has seen calls of the functions whose names end so.
+pub(crate) fn calls(profile: &str, name_end: &str) -> u64 {
+    let pairs = profile.lines().zip(profile.lines().skip(1));
+    let named = pairs.filter(|(line, _)| line.starts_with("cfn=") && line.ends_with(name_end));
+    named
+        .filter_map(|(_, next)| next.strip_prefix("calls=")?.split(' ').next()?.parse::<u64>().ok())
+        .sum()
+}

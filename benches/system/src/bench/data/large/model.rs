@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, VALGRIND};
 use cairn_support::progress;
 use serde_json::Value;
@@ -71,7 +71,13 @@ fn longest_turn(stage: &Stage, arguments: &[&str]) -> Result<u64> {
         .ok()?;
     let mut longest: u64 = 0;
     for file in fs::read_dir(&profiles)? {
-        longest = longest.max(callgrind::total(&fs::read_to_string(file?.path())?).unwrap_or(0));
+        let profile: String = fs::read_to_string(file?.path())?;
+        let turns: u64 = callgrind::calls(&profile, ">::turn");
+        ensure!(
+            turns <= 1,
+            "callgrind has added up {turns} turns: --zero-before matches no function"
+        );
+        longest = longest.max(callgrind::total(&profile).unwrap_or(0));
     }
     fs::remove_dir_all(&profiles)?;
     Some(longest)
