@@ -68,19 +68,19 @@ pub(crate) fn for_link(address: &SocketAddr) -> nix::Result<OwnedFd> {
     let descriptor = socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     setsockopt(&descriptor, sockopt::TcpNoDelay, &true)?;
     setsockopt(&descriptor, sockopt::TcpUserTimeout, &USER_TIMEOUT_MS)?;
-    limit_unsent(&descriptor)?;
+    limit_unsent(&descriptor, SEND_BYTES_MAX)?;
     Ok(descriptor)
 }
 
 /// Keeps the backlog of a slow link out of its socket, where nothing could overtake it.
-#[allow(clippy::cast_possible_truncation, reason = "both constants are small")]
-fn limit_unsent(socket: &OwnedFd) -> nix::Result<()> {
-    let bytes: u32 = SEND_BYTES_MAX as u32;
+#[allow(clippy::cast_possible_truncation, reason = "both sizes are small")]
+pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: usize) -> nix::Result<()> {
+    let bytes: u32 = bytes as u32;
     let length: libc::socklen_t = size_of::<u32>() as libc::socklen_t;
     // SAFETY: the descriptor is open, and the kernel reads `length` bytes of `bytes`, which outlives the call.
     let status: libc::c_int = unsafe {
         libc::setsockopt(
-            socket.as_raw_fd(),
+            socket.as_fd().as_raw_fd(),
             libc::IPPROTO_TCP,
             libc::TCP_NOTSENT_LOWAT,
             (&raw const bytes).cast(),

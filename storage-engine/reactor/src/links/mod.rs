@@ -10,6 +10,7 @@
 //! peer that does support TLS rejects such a greeting, so a lost packet or a connection cut in transit cannot downgrade the link.
 
 mod dialling;
+mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +27,7 @@ use cairn_core::{SEND_BYTES_MAX, SendQueue, message_bytes};
 use cairn_format::peer::{BODY_BYTES_MAX, HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply, PeerMessage, encode};
 use nix::sys::socket::SockaddrStorage;
 
+use self::unsent::UnsentLimit;
 use crate::context::{Context, Serial, Tag};
 use crate::counters::LinkCounters;
 use crate::files::RingFile;
@@ -115,6 +117,7 @@ enum State {
         file: Rc<RingFile>,
         since: Timestamp,
         sending: Option<usize>,
+        unsent: UnsentLimit,
     },
 }
 
@@ -408,6 +411,7 @@ impl Link {
             file,
             since: context.now,
             sending: None,
+            unsent: UnsentLimit::new(context.now),
         };
         self.is_reported = false;
         self.counters.up.store(1, Ordering::Relaxed);
@@ -475,10 +479,17 @@ impl Link {
 
     /// All of a frame has left. The greeting is sent in the same way, and nothing waits for its end.
     fn frame_sent(&mut self, context: &mut Context) {
-        let State::Up { sending, .. } = &mut self.state else {
+        let State::Up {
+            file, sending, unsent, ..
+        } = &mut self.state
+        else {
             return;
         };
         let Some(bytes) = sending.take() else { return };
+        if let Some(limit) = unsent.note_frame(bytes, context.now) {
+            // The socket has taken this option before, and works with either limit.
+            let _ = socket::limit_unsent(file, limit);
+        }
         self.queued_bytes -= bytes;
         self.counters.frames_sent.fetch_add(1, Ordering::Relaxed);
         self.counters
