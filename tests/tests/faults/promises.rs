@@ -130,6 +130,14 @@ fn work_that_lacks_the_space_is_refused_and_a_pool_move_is_taken_back() -> Resul
                 ..options.clone()
             })?;
         }
+        // Disks report their use at intervals.
+        until(cluster, "disk list", |listed| {
+            let disks = listed["disks"].as_array().into_iter().flatten();
+            disks
+                .filter(|disk| disk["used_bytes"].as_u64() >= Some(40 << 20))
+                .count()
+                == 3
+        })?;
         refused(cluster, "volume clone v@s k", "copies up to 40 MiB")?;
         refused(cluster, "volume clone v k", "copies up to 40 MiB")?;
         refused(cluster, "volume move v --pool cold", "has 40 MiB free")?;
@@ -205,6 +213,8 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
         let content: Vec<u8> = filled(cluster, 24)?;
         cluster.add_engine(&options)?;
         let (old, new): (String, String) = (cluster.disk_id(0)?, cluster.disk_id(3)?);
+        // The cancelled replicas are still being removed.
+        until(cluster, "node list", |health| health["moves"] == 0)?;
         cairn(cluster, &format!("disk replace {old} {new}"))?;
         cluster.engines[3].kill()?;
         let words: [&str; 6] = ["disk", "replace", &old, "--cancel", "--timeout", "50s"];

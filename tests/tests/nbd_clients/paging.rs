@@ -1,9 +1,11 @@
 //! Engines with too little memory for the map of a volume: fio finds every block as it wrote it, before and after all engines were killed.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
-use cairn_tests::{Binaries, Cluster, ClusterOptions};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
 /// Written block by block in no order it needs a map of twice the memory.
 const VOLUME_MIB: u64 = 128;
@@ -51,6 +53,13 @@ fn write_and_verify(cluster: &mut Cluster) -> Result<()> {
 
 /// Parts of the map were read back, and it takes no more than it may. What has changed may go beyond that until a checkpoint is made.
 fn frugal(cluster: &Cluster) -> Result<()> {
+    // Disks report these figures at intervals.
+    wait::until("the metrics show paging", Duration::from_secs(60), || {
+        check_metrics(cluster)
+    })
+}
+
+fn check_metrics(cluster: &Cluster) -> Result<()> {
     let mut read = 0.0;
     for engine in &cluster.engines {
         let page = Page::fetch(engine.config.at(engine.config.metrics))?;
