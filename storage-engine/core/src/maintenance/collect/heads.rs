@@ -33,6 +33,9 @@ const NAMES_BLOCKS_MAX: u64 = 2;
 /// What is left of a segment is not filled up for less than so many blocks.
 const CHUNK_BLOCKS_MIN: u64 = 8;
 const CHUNK_BLOCKS_MAX: u64 = MOVED_BLOCKS_MAX as u64;
+/// Heads leave writers their margin beyond the reserve, but no more than this. A margin of many short segments would cause constant
+/// spilling, and those are soon freed again.
+const WRITERS_SEGMENTS_MAX: usize = 2;
 
 /// Where a zone's next chunk goes.
 #[derive(Clone, Copy)]
@@ -83,7 +86,11 @@ impl ColdHeads {
                 .saturating_sub(NAMES_BLOCKS_MAX);
             (left >= piece_blocks.max(CHUNK_BLOCKS_MIN)).then_some((left, head))
         };
-        let is_affordable: bool = context.log.free_segments_count() > context.ledger.pool_end();
+        let floor: usize = context
+            .ledger
+            .needed()
+            .min(context.ledger.reserve() + WRITERS_SEGMENTS_MAX);
+        let is_affordable: bool = context.log.free_segments_count() > floor;
         let own: Option<(u64, usize)> = room(zone).or(is_affordable.then_some((CHUNK_BLOCKS_MAX, zone)));
         let found: Option<(u64, usize)> = own.or_else(|| (0..ZONES_MAX).filter_map(room).max());
         let (blocks, head): (u64, usize) = found.unwrap_or((CHUNK_BLOCKS_MAX, zone));
