@@ -15,8 +15,8 @@ use cairn_format::peer::{GatewayOp, PeerMessage, RaftKind};
 
 use super::message_bytes;
 
-/// A driver puts no more into one frame, unless a single message is longer, and keeps no more unsent in its socket. Nothing can
-/// overtake these bytes: they take 2 ms at 1 Gbit/s.
+/// A driver puts no more into one frame, unless a single message is longer, and keeps no more unsent in the socket of a slow link.
+/// Nothing can overtake these bytes: they take 2 ms at 1 Gbit/s.
 pub const SEND_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
