@@ -1,10 +1,9 @@
 //! Reads the data of extents in pack order: each frame once, and nearby frames in one request.
 
 use bytes::Bytes;
-use zstd::bulk::Decompressor;
 
 use crate::error::{Error, Result};
-use crate::format::{BLOCK, Cipher, Extent, Frame, Place, Run};
+use crate::format::{BLOCK, Cipher, Extent, Frame, Place, Run, compression};
 use crate::repository::Repository;
 use crate::store::{Span, pipelined};
 
@@ -37,7 +36,6 @@ pub(crate) fn fetch(
             let span = Span::At(first.offset.into(), (last.offset + last.bytes - first.offset).into());
             (group, repository.store.read(&first.pack.pack(), span))
         });
-    let mut decompressor = Decompressor::new().map_err(Error::internal)?;
     for (group, read) in pipelined(requests, REQUESTS_AHEAD) {
         let first: Frame = group[0].0.frame;
         let key: String = first.pack.pack();
@@ -45,11 +43,9 @@ pub(crate) fn fetch(
         let cipher: Cipher = repository.key.pack_cipher(&key)?;
         for users in group.chunk_by(|before, after| before.0.frame == after.0.frame) {
             let frame: Frame = users[0].0.frame;
-            let mut decode = |bytes: &[u8], offset: u32| {
+            let decode = |bytes: &[u8], offset: u32| {
                 let sealed: &[u8] = bytes.get(offset as usize..)?.get(..frame.bytes as usize)?;
-                decompressor
-                    .decompress(&cipher.open(frame.offset, sealed)?, 64 * BLOCK)
-                    .ok()
+                compression::decompress_within(&cipher.open(frame.offset, sealed)?, 64 * BLOCK)
             };
             let plain: Bytes = match decode(&bytes, frame.offset - first.offset) {
                 Some(plain) => plain.into(),

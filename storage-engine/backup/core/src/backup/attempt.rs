@@ -94,7 +94,7 @@ impl<'a> Attempt<'a> {
             digest: self.base.as_ref().map(|base| base.digest).unwrap_or_default(),
             ..Footer::default()
         };
-        let mut packer = Packer::new(self.repository, self.id.session, Known::new(&replaced), footer)?;
+        let mut packer = Packer::new(self.repository, self.id.session, Known::new(&replaced), footer);
         let mut earlier: Vec<Layer> = Vec::new();
         if self.reuse != Reuse::Nothing {
             self.resume(&mut packer)?;

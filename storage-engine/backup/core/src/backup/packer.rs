@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use zstd::bulk::Compressor;
 
 use super::known::Known;
 use super::plan::Job;
 use super::source::Blocks;
 use crate::error::{Error, Result};
 use crate::fetch::fetch;
-use crate::format::{BLOCK, BLOCK_BYTES, Extent, Footer, Frame, Hash, Id, Lost, ObjectId, Place, Run, runs};
+use crate::format::{
+    BLOCK, BLOCK_BYTES, Extent, Footer, Frame, Hash, Id, Lost, ObjectId, Place, Run, compression, runs,
+};
 use crate::layers::LayerWriter;
 use crate::mutation::Mutation;
 use crate::repository::Repository;
@@ -42,7 +43,6 @@ pub(super) struct Packer<'a> {
     frame: Vec<u8>,
     /// Which of the footer's extents are in the open frame.
     framed: Vec<usize>,
-    compressor: Compressor<'static>,
     uploads: VecDeque<(Pending<bool>, Bytes)>,
 }
 
@@ -62,8 +62,8 @@ fn spread(mask: u64, mut data: &[u8]) -> [&[u8]; 64] {
 }
 
 impl<'a> Packer<'a> {
-    pub(super) fn new(repository: &'a Repository, session: Id, known: Known<'a>, footer: Footer) -> Result<Self> {
-        Ok(Self {
+    pub(super) fn new(repository: &'a Repository, session: Id, known: Known<'a>, footer: Footer) -> Self {
+        Self {
             repository,
             known,
             layer: LayerWriter::new(repository, ObjectId(session, 0)),
@@ -74,9 +74,8 @@ impl<'a> Packer<'a> {
             pack: BytesMut::new(),
             frame: Vec::new(),
             framed: Vec::new(),
-            compressor: Compressor::new(1).map_err(Error::internal)?,
             uploads: VecDeque::new(),
-        })
+        }
     }
 
     /// Goes on behind a pack of an earlier attempt, if that begins where this one is. Else its content is known at least.
@@ -203,7 +202,7 @@ impl<'a> Packer<'a> {
             self.pack.reserve(PACK_BYTES + PACK_SLACK_BYTES);
         }
         let offset: u32 = length(&self.pack)?;
-        let mut sealed: Vec<u8> = self.compressor.compress(&self.frame).map_err(Error::internal)?;
+        let mut sealed: Vec<u8> = compression::compress(&self.frame).map_err(Error::internal)?;
         self.repository
             .key
             .pack_cipher(&self.id.pack())?

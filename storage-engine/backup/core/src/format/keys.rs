@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::VERSION;
+use super::compression;
 use super::extent::{Hash, is_zero};
 use super::names::{Id, from_hex, to_hex};
 use crate::error::{Error, Result};
@@ -163,7 +164,7 @@ impl RepositoryKey {
 
     /// Compresses and encrypts what is to be stored under `key`.
     pub(crate) fn seal(&self, key: &str, plain: &[u8]) -> Result<Vec<u8>> {
-        let mut body: Vec<u8> = zstd::bulk::compress(plain, 1).map_err(Error::internal)?;
+        let mut body: Vec<u8> = compression::compress(plain).map_err(Error::internal)?;
         let salt: Hash = self.hash(&body);
         self.envelope_cipher(key, &salt)?.seal(0, &mut body)?;
         let envelope: Vec<u8> = [&MAGIC[..], &[VERSION], &salt, &body].concat();
@@ -182,7 +183,7 @@ impl RepositoryKey {
                 .strip_prefix(MAGIC)?
                 .strip_prefix(&[VERSION])?
                 .split_first_chunk()?;
-            zstd::decode_all(&*self.envelope_cipher(key, salt).ok()?.open(0, body)?).ok()
+            compression::decompress(&self.envelope_cipher(key, salt).ok()?.open(0, body)?)
         };
         open().ok_or_else(|| Error::altered(key))
     }

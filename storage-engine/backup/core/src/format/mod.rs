@@ -1,5 +1,6 @@
 //! Names and bytes of a repository's objects.
 
+pub(crate) mod compression;
 mod extent;
 mod keys;
 mod lost;
