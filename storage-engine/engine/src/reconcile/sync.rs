@@ -10,6 +10,8 @@ use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, NodeRecord, salvage};
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -60,34 +62,36 @@ struct Task {
 
 /// Runs until the engine drains.
 pub async fn run(engine: Arc<Engine>) {
-    tokio::join!(
-        bring_in_line(&engine),
-        super::addresses::run(&engine),
-        watch::run::<members::MoveDriver>(Arc::clone(&engine)),
-        sampling::run(&engine),
-        super::map_caches::run(&engine),
-        failure_detector::run(&engine),
-        watch::run::<planner::PlanDriver>(Arc::clone(&engine)),
-        watch::run::<leaderships::Leaderships>(Arc::clone(&engine)),
-        watch::run::<expand::ExpansionDriver>(Arc::clone(&engine)),
-        watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine)),
-        watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
-        watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
-        watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
-        watch::run::<super::backings::BackingWatch>(Arc::clone(&engine)),
-        watch::run::<super::donors::DonorDriver>(Arc::clone(&engine)),
-        watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine)),
-        watch::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine)),
-        watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
-        watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
-        watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),
-        watch::run::<super::core_settings::CoreSettings>(Arc::clone(&engine)),
-        super::metering::run(&engine),
-        super::tiers::run(&engine),
-        super::stalls::run(&engine),
-        super::portals::run(&engine),
-        watch::run::<tell::Teller>(Arc::clone(&engine))
-    );
+    let loops: Vec<BoxFuture<'_, ()>> = vec![
+        Box::pin(bring_in_line(&engine)),
+        Box::pin(super::addresses::run(&engine)),
+        Box::pin(watch::run::<members::MoveDriver>(Arc::clone(&engine))),
+        Box::pin(sampling::run(&engine)),
+        Box::pin(super::map_caches::run(&engine)),
+        Box::pin(failure_detector::run(&engine)),
+        Box::pin(watch::run::<planner::PlanDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<leaderships::Leaderships>(Arc::clone(&engine))),
+        Box::pin(watch::run::<expand::ExpansionDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<clones::CloneDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::backings::BackingWatch>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::donors::DonorDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::bin::BinDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::points::PointDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::core_settings::CoreSettings>(Arc::clone(&engine))),
+        Box::pin(super::metering::run(&engine)),
+        Box::pin(super::tiers::run(&engine)),
+        Box::pin(super::stalls::run(&engine)),
+        Box::pin(super::portals::run(&engine)),
+        Box::pin(watch::run::<tell::Teller>(Arc::clone(&engine))),
+    ];
+    // Only the loop that was woken is polled. A join would poll all of them each time.
+    FuturesUnordered::from_iter(loops).collect::<()>().await;
 }
 
 async fn bring_in_line(engine: &Arc<Engine>) {
