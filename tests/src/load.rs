@@ -67,6 +67,7 @@ pub struct Outcome {
 pub struct Load {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
+    writes_left: Arc<AtomicU64>,
     thread: JoinHandle<Outcome>,
 }
 
@@ -76,6 +77,7 @@ impl Load {
         let client = Client::connect(address, export)?;
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicU64::new(0));
+        let writes_left: Arc<AtomicU64> = Arc::new(AtomicU64::new(u64::MAX));
         let worker = Worker {
             client,
             plan,
@@ -83,6 +85,7 @@ impl Load {
             busy: BTreeSet::new(),
             flights: BTreeMap::new(),
             answered: Arc::clone(&answered),
+            writes_left: Arc::clone(&writes_left),
             outcome: Outcome {
                 ledger,
                 samples: Samples::default(),
@@ -95,7 +98,17 @@ impl Load {
         let thread = thread::Builder::new()
             .name("load".to_owned())
             .spawn(move || worker.run(&stopped))?;
-        Ok(Self { stop, answered, thread })
+        Ok(Self {
+            stop,
+            answered,
+            writes_left,
+            thread,
+        })
+    }
+
+    /// After so many more writes it only reads. This bounds the disk space that it uses, however long a test takes.
+    pub fn limit_writes(&self, writes: u64) {
+        self.writes_left.store(writes, Ordering::Relaxed);
     }
 
     /// Waits until so many more requests, and one, have been answered.
@@ -152,6 +165,7 @@ struct Worker {
     busy: BTreeSet<u64>,
     flights: BTreeMap<u64, Flight>,
     answered: Arc<AtomicU64>,
+    writes_left: Arc<AtomicU64>,
     outcome: Outcome,
 }
 
@@ -202,9 +216,16 @@ impl Worker {
         }
     }
 
+    fn take_write(&self) -> bool {
+        let one_less = |left: u64| left.checked_sub(1);
+        self.writes_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+            .is_ok()
+    }
+
     fn send_one(&mut self) -> Result<()> {
         let (first, blocks) = self.pick();
-        let is_read = self.draw(100) < self.plan.read_percent;
+        let is_read: bool = self.draw(100) < self.plan.read_percent || !self.take_write();
         let mut payload = Vec::new();
         let mut versions = Vec::new();
         if !is_read {

@@ -17,6 +17,8 @@ const BLOCK: usize = 4096;
 const QUIET: usize = 96;
 /// Blocks under load. A scrub yields to clients, so with many of them each pass would give the next more to read.
 const BUSY: u64 = 256;
+/// Less than a third of a disk. On a fuller one, garbage collection would find and repair the rot before the scrub does.
+const WRITES_MAX: u64 = 15_000;
 /// So far from the disk's beginning they are, as they are the first that is written.
 const SEARCHED: usize = 96 << 20;
 
@@ -73,6 +75,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
             (0..3).map(|engine| places(disk_of(cluster, engine))).collect()
         })?;
         let load = scene::load_on(cluster, BUSY, scene::plan())?;
+        load.limit_writes(WRITES_MAX);
         let rotten = |engine: usize| (0..QUIET).filter(move |number| number % 3 == engine);
         for (engine, places) in found.iter().enumerate() {
             let file = OpenOptions::new().write(true).open(disk_of(cluster, engine))?;
