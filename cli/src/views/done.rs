@@ -1,5 +1,6 @@
 //! Results of commands that change something: a short message in table output, and a small object in JSON.
 
+use cairn_api::units::counted;
 use serde::Serialize;
 
 use super::{ReplacementView, View};
@@ -174,9 +175,9 @@ impl View for DevView {
         };
         let mut lines = vec![
             format!(
-                "Cairn runs in {}: {} engines. Ctrl-c stops it; the data stays.",
+                "Cairn runs in {}: {}. Ctrl-c stops it; the data stays.",
                 self.dir,
-                engines.len()
+                counted(engines.len(), "engine")
             ),
             String::new(),
         ];
@@ -196,11 +197,45 @@ impl View for DevView {
         lines.push(format!("  cairn{flag} volume export {volume}"));
         if let Some(engine) = self.engines.first() {
             lines.push(format!("  nbdinfo nbd://{}/{volume}", engine.nbd_address));
+        }
+        // Fewer engines have no quorum without one of them.
+        if let [engine, _, _, ..] = &self.engines[..] {
             lines.push(format!(
-                "  kill -9 {}    # node {} dies: the volume stays",
+                "  kill -9 {}    # node {} dies: a volume with 3 replicas stays available",
                 engine.pid, engine.name
             ));
         }
         lines.join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_is_suggested_only_if_a_quorum_survives_it() {
+        let engine: DevEngineView = DevEngineView {
+            name: "a".to_owned(),
+            pid: 7,
+            control_address: String::new(),
+            metrics_address: String::new(),
+            nbd_address: String::new(),
+            nbd_socket: None,
+            log: String::new(),
+        };
+        for (count, counted, kills) in [
+            (1, "1 engine.", false),
+            (2, "2 engines.", false),
+            (3, "3 engines.", true),
+        ] {
+            let view: DevView = DevView {
+                dir: "d".to_owned(),
+                engines: vec![engine.clone(); count],
+                volume: None,
+            };
+            let text: String = view.table();
+            assert!(text.contains(counted) && text.contains("kill -9 7") == kills, "{text}");
+        }
     }
 }
