@@ -9,12 +9,11 @@ use cairn_api::control::{GetClusterRequest, GetVolumeRequest, UpdateVolumeReques
 use cairn_api::features::Feature;
 use cairn_tls::{Connector, Credentials};
 use tokio::time::Instant;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status};
+use tonic::transport::Endpoint;
+use tonic::{Code, Response, Status};
 
 /// The generated client over one connection. What is asked is a part of the call that is being answered.
-pub(crate) type Client = ControlClient<InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>>;
+pub(crate) type Client = ControlClient;
 
 /// The longest wait for a connection: engines are in the same machine or the same cluster.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -178,10 +177,8 @@ impl Engines {
             }
         };
         match tokio::time::timeout(CONNECT_TIME_MAX, connecting).await {
-            Ok(Ok(channel)) => Ok(
-                Client::new(InterceptedService::new(channel, cairn_telemetry::asking as fn(_) -> _))
-                    .max_decoding_message_size(cairn_client::ANSWER_BYTES_MAX),
-            ),
+            Ok(Ok(channel)) => Ok(Client::with_interceptor(channel, cairn_telemetry::asking)
+                .max_decoding_message_size(cairn_client::ANSWER_BYTES_MAX)),
             Ok(Err(error)) => Err(root_cause(&error)),
             Err(_) => Err(format!("no connection within {CONNECT_TIME_MAX:?}")),
         }

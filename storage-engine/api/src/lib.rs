@@ -12,6 +12,8 @@ pub mod control;
 pub mod directory;
 pub mod features;
 pub mod freeze;
+#[cfg(feature = "grpc")]
+pub mod grpc;
 pub mod history;
 pub mod ids;
 pub mod iscsi;

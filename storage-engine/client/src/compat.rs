@@ -6,8 +6,6 @@ use cairn_api::control::{self as api, Volume};
 use cairn_api::spec::VolumeSpec;
 use tonic::{Response, Status};
 
-use crate::transport::Transport;
-
 /// How long a loss counts as a problem if the engine reports only when it last met one.
 const LOST_WITHIN_S: u64 = 3600;
 
@@ -21,8 +19,8 @@ pub(crate) fn unlisted_loss_s_ago(disk: &api::DiskActivity) -> Option<u64> {
 ///
 /// # Errors
 /// The engine's refusal. The volume exists all the same.
-pub async fn complete<T: Transport>(
-    client: &mut ControlClient<T>,
+pub async fn complete(
+    client: &mut ControlClient,
     volume: &Volume,
     named: &VolumeSpec,
 ) -> Result<Response<Volume>, Status> {
@@ -37,8 +35,8 @@ pub async fn complete<T: Transport>(
 }
 
 /// The labels come first, because they are refused most often.
-pub(crate) async fn update<T: Transport>(
-    client: &mut ControlClient<T>,
+pub(crate) async fn update(
+    client: &mut ControlClient,
     mut volume: Volume,
     change: &VolumeSpec,
 ) -> Result<Response<Volume>, Status> {

@@ -12,14 +12,14 @@ use std::time::Duration;
 use cairn_api::control::control_client::ControlClient;
 use cairn_tls::{Connector, Credentials, Rejection};
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::failure::{Failure, Kind};
 use crate::waiting::{Silence, Waiting};
 
 /// The generated client over one connection.
-pub type Client = ControlClient<Channel>;
+pub type Client = ControlClient;
 
 /// The largest answer that is accepted, in bytes: a catalogue of 100,000 volumes with five replicas fits.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;

@@ -6,17 +6,12 @@ use cairn_api::spec::VolumeSpec;
 use tonic::{Response, Status};
 
 use crate::compat;
-use crate::transport::Transport;
 
 /// Gives a volume the settings that `change` names. Repeating it succeeds.
 ///
 /// # Errors
 /// The engine's refusal.
-pub async fn update<T: Transport>(
-    client: &mut ControlClient<T>,
-    name: &str,
-    change: &VolumeSpec,
-) -> Result<Response<Volume>, Status> {
+pub async fn update(client: &mut ControlClient, name: &str, change: &VolumeSpec) -> Result<Response<Volume>, Status> {
     match client.update_volume(change.update(name)).await?.into_inner() {
         volume if volume.settings_applied => Ok(Response::new(volume)),
         volume => compat::update(client, volume, change).await,

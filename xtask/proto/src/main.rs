@@ -5,6 +5,8 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "the output of this command is its purpose")]
 
+mod stubs;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,7 +17,7 @@ use cairn_tests::Tool;
 use clap::Parser;
 use serde_json::Value;
 use tempfile::TempDir;
-use tonic_prost_build::{Builder, FileDescriptorSet};
+use tonic_prost_build::{Builder, Config, FileDescriptorSet};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", disable_help_subcommand = true)]
@@ -51,7 +53,10 @@ const PROTOCOLS: [Protocol; 4] = [
         package: "cairn.control.v1",
         output: "storage-engine/api/src/generated",
         // The audit log shows requests to people.
-        configure: |builder| builder.type_attribute(".", "#[derive(serde::Serialize)]"),
+        configure: |builder| {
+            let builder: Builder = builder.type_attribute(".", "#[derive(serde::Serialize)]");
+            builder.build_client(false).build_server(false)
+        },
     },
     Protocol {
         module: None,
@@ -117,7 +122,10 @@ fn generate(protocol: &Protocol) -> Result<String> {
     }
     let output: TempDir = tempfile::tempdir()?;
     let builder: Builder = tonic_prost_build::configure().emit_rerun_if_changed(false);
-    (protocol.configure)(builder.out_dir(output.path())).compile_fds(descriptors)?;
+    let mut config: Config = Config::new();
+    // Tonic's generator takes its place for a protocol that asks for tonic's client or server.
+    config.service_generator(Box::new(stubs::Stubs));
+    (protocol.configure)(builder.out_dir(output.path())).compile_fds_with_config(descriptors, config)?;
     fs::read_to_string(output.path().join(format!("{}.rs", protocol.package)))
         .with_context(|| format!("{} defines no package {}", protocol.file, protocol.package))
 }

@@ -64,7 +64,7 @@ pub(super) struct Herd {
     options: ClusterOptions,
     runtime: Runtime,
     watch: VolumeWatch,
-    client: ControlClient<Channel>,
+    client: ControlClient,
 }
 
 /// The median and the maximum.

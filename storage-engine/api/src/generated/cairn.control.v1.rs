@@ -3791,237 +3791,109 @@ impl RevertStage {
         }
     }
 }
-/// Generated client implementations.
 pub mod control_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct ControlClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ControlClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    use tonic::transport::Channel;
+    use crate::grpc::{Caller, Interceptor, Reply};
+    #[derive(Clone, Debug)]
+    pub struct ControlClient(Caller);
+    impl ControlClient {
+        pub fn new(channel: Channel) -> Self {
+            Self::with_interceptor(channel, Ok)
         }
-    }
-    impl<T> ControlClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn with_interceptor(channel: Channel, interceptor: Interceptor) -> Self {
+            Self(Caller::new(channel, interceptor))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ControlClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ControlClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// By default there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
         /// Returns this engine's identity, addresses, disks and meta group membership.
-        pub async fn get_node(
+        pub fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeInfo>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::NodeInfo> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetNodeRequest>,
+            ) -> Reply<'_, super::NodeInfo> {
+                caller.unary("/cairn.control.v1.Control/GetNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Makes this engine a member of a new cluster. Idempotent.
-        pub async fn init_cluster(
+        pub fn init_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::InitClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitClusterReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/InitCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "InitCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::InitClusterReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::InitClusterRequest>,
+            ) -> Reply<'_, super::InitClusterReply> {
+                caller.unary("/cairn.control.v1.Control/InitCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds this engine to a running cluster, even if the node was retired. Idempotent.
-        pub async fn join_cluster(
+        pub fn join_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinClusterReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/JoinCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "JoinCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::JoinClusterReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::JoinClusterRequest>,
+            ) -> Reply<'_, super::JoinClusterReply> {
+                caller.unary("/cairn.control.v1.Control/JoinCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the cluster's status, from the catalogue and the engines' live state.
-        pub async fn get_cluster(
+        pub fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ClusterStatus> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetClusterRequest>,
+            ) -> Reply<'_, super::ClusterStatus> {
+                caller.unary("/cairn.control.v1.Control/GetCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the entire catalogue, for engines outside the meta group and for troubleshooting.
-        pub async fn get_catalogue(
+        pub fn get_catalogue(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCatalogueRequest>,
-        ) -> std::result::Result<tonic::Response<super::Catalogue>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetCatalogue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetCatalogue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Catalogue> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetCatalogueRequest>,
+            ) -> Reply<'_, super::Catalogue> {
+                caller.unary("/cairn.control.v1.Control/GetCatalogue", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: streams the changes to the meta leader's catalogue since a revision, or the entire catalogue.
-        pub async fn watch_catalogue(
+        pub fn watch_catalogue(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchCatalogueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::CataloguePiece>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
+        ) -> Reply<'_, tonic::Streaming<super::CataloguePiece>> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::WatchCatalogueRequest>,
+            ) -> Reply<'_, tonic::Streaming<super::CataloguePiece>> {
+                caller
+                    .server_streaming(
+                        "/cairn.control.v1.Control/WatchCatalogue",
+                        request,
                     )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/WatchCatalogue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchCatalogue"));
-            self.inner.server_streaming(req, path, codec).await
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
         /// serve I/O, then returns its current state. Idempotent by name.
@@ -4029,196 +3901,115 @@ pub mod control_client {
         /// Fails with ALREADY_EXISTS if a different volume has the name, FAILED_PRECONDITION if the replicas cannot be placed
         /// or would exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota would be exceeded. Cloning a standby fails
         /// with UNAVAILABLE while a sync cycle is being applied.
-        pub async fn create_volume(
+        pub fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CreateVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreateVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/CreateVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists volumes with their live state.
-        pub async fn list_volumes(
+        pub fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListVolumesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListVolumesReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListVolumesRequest>,
+            ) -> Reply<'_, super::ListVolumesReply> {
+                caller.unary("/cairn.control.v1.Control/ListVolumes", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the volumes that may have changed since an earlier call. Replica changes appear after about a second.
         /// Requires a meta leader.
-        pub async fn watch_volumes(
+        pub fn watch_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WatchVolumesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/WatchVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::WatchVolumesReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::WatchVolumesRequest>,
+            ) -> Reply<'_, super::WatchVolumesReply> {
+                caller.unary("/cairn.control.v1.Control/WatchVolumes", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns a volume with its live state.
-        pub async fn get_volume(
+        pub fn get_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/GetVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a volume, or moves the volume to the recycle bin if a retention period applies. Waits up to 5 seconds for
         /// the replicas to be removed. A retry after completion fails with NOT_FOUND. Fails with FAILED_PRECONDITION if the
         /// request needs `force` (reason NEEDS_FORCE, except for a shared or exported volume) or a choice about snapshots
         /// (HAS_SNAPSHOTS).
-        pub async fn delete_volume(
+        pub fn delete_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/DeleteVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "DeleteVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::DeleteVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DeleteVolumeRequest>,
+            ) -> Reply<'_, super::DeleteVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/DeleteVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Expands a volume asynchronously; `Volume.served_bytes` shows when the new size is in effect. Idempotent. Fails with
         /// FAILED_PRECONDITION if the volume would shrink or exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota
         /// would be exceeded.
-        pub async fn resize_volume(
+        pub fn resize_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ResizeVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ResizeVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ResizeVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ResizeVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/ResizeVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes a volume's I/O limits. Absent fields are left unchanged. Idempotent.
-        pub async fn limit_volume(
+        pub fn limit_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::LimitVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/LimitVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "LimitVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::LimitVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/LimitVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes a volume's replica count. Replicas are added or removed in the background, while the volume stays online.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume has no quorum or new replicas cannot be placed.
-        pub async fn set_replicas(
+        pub fn set_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SetReplicasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SetReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetReplicas"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SetReplicasRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/SetReplicas", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Attaches a volume to a named client and fences the previous holder. All older connections of this client are
         /// closed, on every engine, before the reply. Idempotent.
@@ -4226,2076 +4017,1191 @@ pub mod control_client {
         /// Fails immediately with FAILED_PRECONDITION, naming the holder, if another live client has the volume attached. The
         /// same code is returned if this client holds a later generation, which the metadata key `cairn-held-generation` then
         /// contains.
-        pub async fn attach_volume(
+        pub fn attach_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/AttachVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "AttachVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Attachment> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AttachVolumeRequest>,
+            ) -> Reply<'_, super::Attachment> {
+                caller.unary("/cairn.control.v1.Control/AttachVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Attaches a volume to one of two clients that share it for a live migration. The first client is the writer. The
         /// second, the successor, can read, and takes over with its first write. A former writer becomes the successor again
         /// by setting `instead_of` equal to `generation`. Idempotent. Fails with INVALID_ARGUMENT if `force` is set, and
         /// FAILED_PRECONDITION if a live client has an exclusive attachment.
-        pub async fn share_volume(
+        pub fn share_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ShareVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ShareVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Attachment> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AttachVolumeRequest>,
+            ) -> Reply<'_, super::Attachment> {
+                caller.unary("/cairn.control.v1.Control/ShareVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
         /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
         /// UNIMPLEMENTED while any engine is of an earlier release.
-        pub async fn fence_mount(
+        pub fn fence_mount(
             &mut self,
             request: impl tonic::IntoRequest<super::FenceMountRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FenceMountReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/FenceMount",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "FenceMount"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::FenceMountReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::FenceMountRequest>,
+            ) -> Reply<'_, super::FenceMountReply> {
+                caller.unary("/cairn.control.v1.Control/FenceMount", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Tells a file server whether it may serve a mount. The answer holds for as long as that server stays attached.
-        pub async fn admit_mount(
+        pub fn admit_mount(
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitMountRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AdmitMountReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/AdmitMount",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "AdmitMount"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::AdmitMountReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AdmitMountRequest>,
+            ) -> Reply<'_, super::AdmitMountReply> {
+                caller.unary("/cairn.control.v1.Control/AdmitMount", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
         /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
-        pub async fn export_volume(
+        pub fn export_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::IscsiTarget>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ExportVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ExportVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::IscsiTarget> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ExportVolumeRequest>,
+            ) -> Reply<'_, super::IscsiTarget> {
+                caller.unary("/cairn.control.v1.Control/ExportVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: makes a client the writer of a shared volume, or an engine the server of an iSCSI export.
-        pub async fn take_over(
+        pub fn take_over(
             &mut self,
             request: impl tonic::IntoRequest<super::TakeOverRequest>,
-        ) -> std::result::Result<tonic::Response<super::TakeOverReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/TakeOver",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "TakeOver"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::TakeOverReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::TakeOverRequest>,
+            ) -> Reply<'_, super::TakeOverReply> {
+                caller.unary("/cairn.control.v1.Control/TakeOver", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: returns this engine's iSCSI address, and whether this engine serves a volume.
-        pub async fn get_portal(
+        pub fn get_portal(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPortalRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetPortalReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetPortal",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetPortal"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::GetPortalReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetPortalRequest>,
+            ) -> Reply<'_, super::GetPortalReply> {
+                caller.unary("/cairn.control.v1.Control/GetPortal", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: tunnels an iSCSI session that logged in at another engine. The first message describes the login.
-        pub async fn forward_iscsi(
+        pub fn forward_iscsi(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::NbdBytes>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::NbdBytes>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ForwardIscsi",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ForwardIscsi"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'_, tonic::Streaming<super::NbdBytes>> {
+            self.0
+                .streaming(
+                    "/cairn.control.v1.Control/ForwardIscsi",
+                    request.into_streaming_request(),
+                )
         }
         /// Detaches a volume and raises the attachment epoch, which fences the current writer. Idempotent if `client` is set.
         /// A request with neither `client` nor `force` fails with FAILED_PRECONDITION if the holder is alive or the volume is
         /// shared.
-        pub async fn detach_volume(
+        pub fn detach_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DetachVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DetachVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/DetachVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "DetachVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::DetachVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DetachVolumeRequest>,
+            ) -> Reply<'_, super::DetachVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/DetachVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Tunnels an NBD connection, starting with the handshake, for clients that cannot reach this engine's NBD listeners.
         /// Fails with PERMISSION_DENIED unless the caller has a certificate, uses the control socket, or connects over
         /// loopback to an engine whose NBD network listener does not require TLS.
-        pub async fn open_nbd(
+        pub fn open_nbd(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::NbdBytes>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::NbdBytes>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/OpenNbd",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "OpenNbd"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'_, tonic::Streaming<super::NbdBytes>> {
+            self.0
+                .streaming(
+                    "/cairn.control.v1.Control/OpenNbd",
+                    request.into_streaming_request(),
+                )
         }
         /// Writes backup data into a volume created with `source_backup`. Each request gets one reply, and unanswered requests
         /// are safe to resend. The stream ends with UNAVAILABLE when the volume's leader changes or after 15 seconds without a
         /// request, and with RESOURCE_EXHAUSTED if the pool is full.
-        pub async fn restore_volume(
+        pub fn restore_volume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RestoreReply>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RestoreVolume",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RestoreVolume"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'_, tonic::Streaming<super::RestoreReply>> {
+            self.0
+                .streaming(
+                    "/cairn.control.v1.Control/RestoreVolume",
+                    request.into_streaming_request(),
+                )
         }
         /// Rewraps a volume's data key with the current version of the same or another master key, without interrupting I/O.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume is not encrypted, or the key service fails or rejects the
         /// key (KEY_REFUSED).
-        pub async fn rewrap_volume(
+        pub fn rewrap_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RewrapVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RewrapVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RewrapVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RewrapVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RewrapVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RewrapVolumeRequest>,
+            ) -> Reply<'_, super::RewrapVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/RewrapVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns this engine's view of the key services, and the master key versions that volumes depend on.
-        pub async fn get_key_status(
+        pub fn get_key_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetKeyStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::KeyStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetKeyStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetKeyStatus"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::KeyStatus> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetKeyStatusRequest>,
+            ) -> Reply<'_, super::KeyStatus> {
+                caller.unary("/cairn.control.v1.Control/GetKeyStatus", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
         /// returned snapshot may still be CREATING. Idempotent by name.
         ///
         /// Fails with FAILED_PRECONDITION if the volume is archived or being restored, RESOURCE_EXHAUSTED if a quota would be
         /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
-        pub async fn create_snapshot(
+        pub fn create_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CreateSnapshot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateSnapshot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Snapshot> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreateSnapshotRequest>,
+            ) -> Reply<'_, super::Snapshot> {
+                caller.unary("/cairn.control.v1.Control/CreateSnapshot", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
         /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
         /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
-        pub async fn create_snapshots_together(
+        pub fn create_snapshots_together(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotsTogetherRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSnapshotsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CreateSnapshotsTogether",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "cairn.control.v1.Control",
-                        "CreateSnapshotsTogether",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListSnapshotsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreateSnapshotsTogetherRequest>,
+            ) -> Reply<'_, super::ListSnapshotsReply> {
+                caller
+                    .unary("/cairn.control.v1.Control/CreateSnapshotsTogether", request)
+            }
+            call(&mut self.0, request.into_request())
         }
-        pub async fn list_snapshots(
+        pub fn list_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSnapshotsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSnapshotsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListSnapshots",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListSnapshots"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListSnapshotsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListSnapshotsRequest>,
+            ) -> Reply<'_, super::ListSnapshotsReply> {
+                caller.unary("/cairn.control.v1.Control/ListSnapshots", request)
+            }
+            call(&mut self.0, request.into_request())
         }
-        pub async fn get_snapshot(
+        pub fn get_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetSnapshot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetSnapshot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Snapshot> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetSnapshotRequest>,
+            ) -> Reply<'_, super::Snapshot> {
+                caller.unary("/cairn.control.v1.Control/GetSnapshot", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a snapshot, or moves the snapshot to the recycle bin if a retention period applies. Waits up to 10 seconds
         /// for the deletion. A retry after completion fails with NOT_FOUND.
-        pub async fn delete_snapshot(
+        pub fn delete_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteSnapshotReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/DeleteSnapshot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "DeleteSnapshot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::DeleteSnapshotReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DeleteSnapshotRequest>,
+            ) -> Reply<'_, super::DeleteSnapshotReply> {
+                caller.unary("/cairn.control.v1.Control/DeleteSnapshot", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Works like DeleteVolume, but always uses the recycle bin, where an encrypted volume keeps its key. Fails with
         /// FAILED_PRECONDITION while the volume is being created, restored or deleted.
-        pub async fn bin_volume(
+        pub fn bin_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/BinVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "BinVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::DeleteVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DeleteVolumeRequest>,
+            ) -> Reply<'_, super::DeleteVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/BinVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the volumes and snapshots in the recycle bin.
-        pub async fn list_bin(
+        pub fn list_bin(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBinRequest>,
-        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListBin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListBin"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::BinEntries> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListBinRequest>,
+            ) -> Reply<'_, super::BinEntries> {
+                caller.unary("/cairn.control.v1.Control/ListBin", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Permanently deletes the given recycle bin entries, and returns those that still existed. Idempotent.
-        pub async fn empty_bin(
+        pub fn empty_bin(
             &mut self,
             request: impl tonic::IntoRequest<super::BinEntries>,
-        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/EmptyBin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "EmptyBin"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::BinEntries> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::BinEntries>,
+            ) -> Reply<'_, super::BinEntries> {
+                caller.unary("/cairn.control.v1.Control/EmptyBin", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Recovers a volume or snapshot from the recycle bin. Idempotent. Fails with NOT_FOUND if the entry is gone, and
         /// ALREADY_EXISTS if the name is taken.
-        pub async fn undelete(
+        pub fn undelete(
             &mut self,
             request: impl tonic::IntoRequest<super::UndeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/Undelete",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "Undelete"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::UndeleteReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::UndeleteRequest>,
+            ) -> Reply<'_, super::UndeleteReply> {
+                caller.unary("/cairn.control.v1.Control/Undelete", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Sets a volume's recycle bin retention, recovery point setting and PVC manifest. Idempotent.
-        pub async fn protect_volume(
+        pub fn protect_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ProtectVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ProtectVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ProtectVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ProtectVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/ProtectVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists a volume's recovery points, which are automatic, short-lived snapshots. Fails with UNAVAILABLE if the volume
         /// has no leader.
-        pub async fn list_points(
+        pub fn list_points(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListPointsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListPoints",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListPoints"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListPointsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetVolumeRequest>,
+            ) -> Reply<'_, super::ListPointsReply> {
+                caller.unary("/cairn.control.v1.Control/ListPoints", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Takes a recovery point before a pod starts. Succeeds without taking one if recovery points are disabled or space is
         /// short. Idempotent per pod.
-        pub async fn create_point(
+        pub fn create_point(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreatePointReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CreatePoint",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "CreatePoint"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::CreatePointReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreatePointRequest>,
+            ) -> Reply<'_, super::CreatePointReply> {
+                caller.unary("/cairn.control.v1.Control/CreatePoint", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
         /// is gone, and UNAVAILABLE if the conversion has not finished yet.
-        pub async fn keep_point(
+        pub fn keep_point(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/KeepPoint",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "KeepPoint"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Snapshot> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreateSnapshotRequest>,
+            ) -> Reply<'_, super::Snapshot> {
+                caller.unary("/cairn.control.v1.Control/KeepPoint", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Calculates how much data a revert would change, one page per call. Read-only. Fails with NOT_FOUND if no snapshot
         /// or recovery point matches, and UNAVAILABLE if the volume has no leader.
-        pub async fn plan_revert(
+        pub fn plan_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanRevertRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertPlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/PlanRevert",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanRevert"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RevertPlan> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::PlanRevertRequest>,
+            ) -> Reply<'_, super::RevertPlan> {
+                caller.unary("/cairn.control.v1.Control/PlanRevert", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Starts reverting a volume to a snapshot. A retry with the same `undo_snapshot` only reports progress, but fails
         /// with ALREADY_EXISTS if the revert has finished and the volume has been attached since. A new revert fails with
         /// FAILED_PRECONDITION if the volume is in use, the target is not ready, or a disk lacks space.
-        pub async fn revert_volume(
+        pub fn revert_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RevertVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RevertVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RevertVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RevertProgress> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RevertVolumeRequest>,
+            ) -> Reply<'_, super::RevertProgress> {
+                caller.unary("/cairn.control.v1.Control/RevertVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the progress of the revert with the named undo snapshot. Fails with ABORTED if there is no such revert, or
         /// the revert was cancelled.
-        pub async fn get_revert(
+        pub fn get_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetRevert",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRevert"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RevertProgress> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetSnapshotRequest>,
+            ) -> Reply<'_, super::RevertProgress> {
+                caller.unary("/cairn.control.v1.Control/GetRevert", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Cancels a running revert and restores the content from before the revert. Fails with FAILED_PRECONDITION if no
         /// revert is running, as on a retry after the cancellation has finished.
-        pub async fn cancel_revert(
+        pub fn cancel_revert(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelRevertRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CancelRevertReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CancelRevert",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "CancelRevert"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::CancelRevertReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CancelRevertRequest>,
+            ) -> Reply<'_, super::CancelRevertReply> {
+                caller.unary("/cairn.control.v1.Control/CancelRevert", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Streams, in offset order, the extents that changed between two snapshots of a volume, or all extents of one
         /// snapshot. An interrupted stream can be resumed on any engine from the last `next_byte`. Fails with
         /// FAILED_PRECONDITION if a snapshot is not ready, and INVALID_ARGUMENT if `from` is newer than `to`.
-        pub async fn diff_snapshots(
+        pub fn diff_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::DiffSnapshotsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DiffSnapshotsReply>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/DiffSnapshots",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "DiffSnapshots"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'_, tonic::Streaming<super::DiffSnapshotsReply>> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DiffSnapshotsRequest>,
+            ) -> Reply<'_, tonic::Streaming<super::DiffSnapshotsReply>> {
+                caller
+                    .server_streaming("/cairn.control.v1.Control/DiffSnapshots", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: asks a volume's leader to quiesce writes, take a snapshot while quiesced, or resume writes.
-        pub async fn hold_volume(
+        pub fn hold_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::HoldVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HoldVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/HoldVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "HoldVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::HoldVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::HoldVolumeRequest>,
+            ) -> Reply<'_, super::HoldVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/HoldVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: freezes or thaws a volume's filesystem on this node. A thaw fails with FAILED_PRECONDITION unless the
         /// freeze was still in effect.
-        pub async fn freeze_volume(
+        pub fn freeze_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::FreezeVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FreezeVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/FreezeVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "FreezeVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::FreezeVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::FreezeVolumeRequest>,
+            ) -> Reply<'_, super::FreezeVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/FreezeVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: reports that a volume's leader has created or deleted a snapshot.
-        pub async fn report_snapshot(
+        pub fn report_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportSnapshotReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportSnapshot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportSnapshot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportSnapshotReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportSnapshotRequest>,
+            ) -> Reply<'_, super::ReportSnapshotReply> {
+                caller.unary("/cairn.control.v1.Control/ReportSnapshot", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: reports that a replica of a clone no longer depends on the clone's source.
-        pub async fn report_whole(
+        pub fn report_whole(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportWholeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportWholeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportWhole",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportWhole"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportWholeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportWholeRequest>,
+            ) -> Reply<'_, super::ReportWholeReply> {
+                caller.unary("/cairn.control.v1.Control/ReportWhole", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Starts replacing a disk with another in the background. Idempotent: a retry reports progress. Fails with
         /// FAILED_PRECONDITION if the new disk is offline, in another pool or short of space, or an affected volume has no
         /// quorum.
-        pub async fn replace_disk(
+        pub fn replace_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReplaceDisk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReplaceDisk"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Replacement> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReplaceDiskRequest>,
+            ) -> Reply<'_, super::Replacement> {
+                caller.unary("/cairn.control.v1.Control/ReplaceDisk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Declares all disks of a permanently failed node lost. Their replicas are rebuilt on other nodes in the background.
         /// Idempotent. Fails with FAILED_PRECONDITION if the node still responds.
-        pub async fn remove_node(
+        pub fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNodeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RemoveNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RemoveNodeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RemoveNodeRequest>,
+            ) -> Reply<'_, super::RemoveNodeReply> {
+                caller.unary("/cairn.control.v1.Control/RemoveNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Starts evacuating a disk in the background, and then removes the disk permanently. Idempotent: a retry reports
         /// progress. Fails with FAILED_PRECONDITION if the replicas cannot be moved.
-        pub async fn remove_disk(
+        pub fn remove_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiskRemoval>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RemoveDisk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveDisk"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::DiskRemoval> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RemoveDiskRequest>,
+            ) -> Reply<'_, super::DiskRemoval> {
+                caller.unary("/cairn.control.v1.Control/RemoveDisk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the progress of a disk replacement. Fails with NOT_FOUND if the disk has no replacement.
-        pub async fn get_replacement(
+        pub fn get_replacement(
             &mut self,
             request: impl tonic::IntoRequest<super::GetReplacementRequest>,
-        ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetReplacement",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetReplacement"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Replacement> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetReplacementRequest>,
+            ) -> Reply<'_, super::Replacement> {
+                caller.unary("/cairn.control.v1.Control/GetReplacement", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns which nodes their watchers have voted unreachable, which have drain approval, and which volumes are
         /// blocked. The meta leader answers from memory, without polling the nodes.
-        pub async fn get_health(
+        pub fn get_health(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHealthRequest>,
-        ) -> std::result::Result<tonic::Response<super::Health>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetHealth",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetHealth"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Health> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetHealthRequest>,
+            ) -> Reply<'_, super::Health> {
+                caller.unary("/cairn.control.v1.Control/GetHealth", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Requests approval to take a node offline, without waiting: repeat the call until `Drain.granted` is set. The call
         /// starts the necessary preparations and renews an existing approval. The approvals of all holders combined never
         /// break a quorum. Fails with FAILED_PRECONDITION if `retire` is unset and the same holder is retiring the node.
-        pub async fn drain_node(
+        pub fn drain_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Drain>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/DrainNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "DrainNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Drain> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::DrainNodeRequest>,
+            ) -> Reply<'_, super::Drain> {
+                caller.unary("/cairn.control.v1.Control/DrainNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Releases a drain approval or withdraws a pending request. Idempotent: succeeds if there is neither.
-        pub async fn return_node(
+        pub fn return_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ReturnNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReturnNodeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReturnNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReturnNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReturnNodeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReturnNodeRequest>,
+            ) -> Reply<'_, super::ReturnNodeReply> {
+                caller.unary("/cairn.control.v1.Control/ReturnNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Sets a node's zone and rack. The configuration of the node's engine takes precedence. Idempotent.
-        pub async fn locate_node(
+        pub fn locate_node(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LocateNodeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/LocateNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "LocateNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::LocateNodeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::LocateNodeRequest>,
+            ) -> Reply<'_, super::LocateNodeReply> {
+                caller.unary("/cairn.control.v1.Control/LocateNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Throttles, pauses or resumes rebuilds cluster-wide. Absent fields are left unchanged. Idempotent.
-        pub async fn set_rebuilds(
+        pub fn set_rebuilds(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRebuildsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RebuildSettings>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SetRebuilds",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetRebuilds"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RebuildSettings> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SetRebuildsRequest>,
+            ) -> Reply<'_, super::RebuildSettings> {
+                caller.unary("/cairn.control.v1.Control/SetRebuilds", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Starts an online move of a volume to another pool, or of one replica to another node, and returns without waiting.
         /// Idempotent if the destination is named. Fails with FAILED_PRECONDITION if the replicas cannot be placed.
-        pub async fn move_volume(
+        pub fn move_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/MoveVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "MoveVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::MoveVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/MoveVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes a volume's settings and labels atomically. Absent fields are left unchanged. Idempotent. Fails with
         /// INVALID_ARGUMENT for a setting that cannot change in place.
-        pub async fn update_volume(
+        pub fn update_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/UpdateVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "UpdateVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::UpdateVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/UpdateVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Explains a volume's replica placement and pending work. Works without a quorum.
-        pub async fn explain_volume(
+        pub fn explain_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Explanation>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ExplainVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ExplainVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Explanation> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ExplainVolumeRequest>,
+            ) -> Reply<'_, super::Explanation> {
+                caller.unary("/cairn.control.v1.Control/ExplainVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Predicts which volumes would stop without the given nodes, using the rule for drain approvals. Read-only. Works
         /// without a quorum. Fails with NOT_FOUND for an unknown node, zone or rack.
-        pub async fn what_if(
+        pub fn what_if(
             &mut self,
             request: impl tonic::IntoRequest<super::WhatIfRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhatIfReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/WhatIf",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "WhatIf"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::WhatIfReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::WhatIfRequest>,
+            ) -> Reply<'_, super::WhatIfReply> {
+                caller.unary("/cairn.control.v1.Control/WhatIf", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Recovers a volume from one replica after a permanent loss of quorum. Acknowledged writes may be lost. A retry
         /// completes an interrupted salvage. Fails with FAILED_PRECONDITION if the volume is not eligible, and ABORTED if
         /// another request is salvaging or deleting the volume.
-        pub async fn salvage_volume(
+        pub fn salvage_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SalvageVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::SalvageReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SalvageVolumeRequest>,
+            ) -> Reply<'_, super::SalvageReply> {
+                caller.unary("/cairn.control.v1.Control/SalvageVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Recreates the meta group from the state of the surviving engines. A retry completes an interrupted salvage. Needs
         /// no quorum, and fails with FAILED_PRECONDITION while the meta group has one.
-        pub async fn salvage_cluster(
+        pub fn salvage_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SalvageCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::SalvageReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SalvageClusterRequest>,
+            ) -> Reply<'_, super::SalvageReply> {
+                caller.unary("/cairn.control.v1.Control/SalvageCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: returns this engine's local copy of the catalogue and its replicas, for a salvage.
-        pub async fn get_remains(
+        pub fn get_remains(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRemainsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetRemainsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetRemains",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRemains"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::GetRemainsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetRemainsRequest>,
+            ) -> Reply<'_, super::GetRemainsReply> {
+                caller.unary("/cairn.control.v1.Control/GetRemains", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: makes a local replica the only member of its group.
-        pub async fn salvage_replica(
+        pub fn salvage_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SalvageReplicaReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SalvageReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageReplica"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::SalvageReplicaReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SalvageReplicaRequest>,
+            ) -> Reply<'_, super::SalvageReplicaReply> {
+                caller.unary("/cairn.control.v1.Control/SalvageReplica", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns recent metrics from every reachable engine. Works without a quorum.
-        pub async fn get_activity(
+        pub fn get_activity(
             &mut self,
             request: impl tonic::IntoRequest<super::GetActivityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Activity>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetActivity",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetActivity"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Activity> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetActivityRequest>,
+            ) -> Reply<'_, super::Activity> {
+                caller.unary("/cairn.control.v1.Control/GetActivity", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the newest audit log entries of every reachable engine. Works without a quorum.
-        pub async fn list_changes(
+        pub fn list_changes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListChangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListChangesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListChanges",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListChanges"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListChangesReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListChangesRequest>,
+            ) -> Reply<'_, super::ListChangesReply> {
+                caller.unary("/cairn.control.v1.Control/ListChanges", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: tells the meta leader which of the nodes that the caller watches are unreachable.
-        pub async fn report_silence(
+        pub fn report_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportSilenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportSilenceReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportSilence",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportSilence"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportSilenceReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportSilenceRequest>,
+            ) -> Reply<'_, super::ReportSilenceReply> {
+                caller.unary("/cairn.control.v1.Control/ReportSilence", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: checks that an engine is alive, without accessing a disk.
-        pub async fn ping(
+        pub fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
-        ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/Ping",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "Ping"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::PingReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::PingRequest>,
+            ) -> Reply<'_, super::PingReply> {
+                caller.unary("/cairn.control.v1.Control/Ping", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists a node's block devices, and whether each can be added as a disk.
-        pub async fn list_devices(
+        pub fn list_devices(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDevicesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListDevicesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListDevices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListDevices"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListDevicesReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListDevicesRequest>,
+            ) -> Reply<'_, super::ListDevicesReply> {
+                caller.unary("/cairn.control.v1.Control/ListDevices", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds a device or file to a node as a disk. The change is persistent and needs no restart. Idempotent. Fails with
         /// FAILED_PRECONDITION if the device is in use or contains other data, and ALREADY_EXISTS if the disk is in another
         /// pool and `change_pool` is unset.
-        pub async fn add_disk(
+        pub fn add_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::AddDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Disk>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/AddDisk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "AddDisk"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Disk> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AddDiskRequest>,
+            ) -> Reply<'_, super::Disk> {
+                caller.unary("/cairn.control.v1.Control/AddDisk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns each pool's capacity and usage, and the largest volume that currently fits.
-        pub async fn list_pools(
+        pub fn list_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolsReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListPools",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListPools"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListPoolsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListPoolsRequest>,
+            ) -> Reply<'_, super::ListPoolsReply> {
+                caller.unary("/cairn.control.v1.Control/ListPools", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Starts, stops or queries a scrub, which reads a disk to detect corruption. Starting a scrub that is already running
         /// succeeds. Fails with FAILED_PRECONDITION if the disk is not in service, and UNAVAILABLE if its engine is
         /// unreachable.
-        pub async fn scrub_disk(
+        pub fn scrub_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Scrub>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ScrubDisk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ScrubDisk"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Scrub> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ScrubDiskRequest>,
+            ) -> Reply<'_, super::Scrub> {
+                caller.unary("/cairn.control.v1.Control/ScrubDisk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
-        pub async fn repair_volume(
+        pub fn repair_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RepairVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RepairVolumeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RepairVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RepairVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RepairVolumeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RepairVolumeRequest>,
+            ) -> Reply<'_, super::RepairVolumeReply> {
+                caller.unary("/cairn.control.v1.Control/RepairVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the lost blocks listed by a volume's leader, even for a deleted volume whose snapshots were kept. Fails
         /// with UNAVAILABLE if the volume has no leader.
-        pub async fn get_lost_blocks(
+        pub fn get_lost_blocks(
             &mut self,
             request: impl tonic::IntoRequest<super::GetLostBlocksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetLostBlocksReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetLostBlocks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetLostBlocks"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::GetLostBlocksReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetLostBlocksRequest>,
+            ) -> Reply<'_, super::GetLostBlocksReply> {
+                caller.unary("/cairn.control.v1.Control/GetLostBlocks", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Marks blocks that are missing from a backup as lost, in a standby or in a volume being restored from that backup.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
-        pub async fn mark_lost(
+        pub fn mark_lost(
             &mut self,
             request: impl tonic::IntoRequest<super::MarkLostRequest>,
-        ) -> std::result::Result<tonic::Response<super::MarkLostReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/MarkLost",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "MarkLost"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::MarkLostReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::MarkLostRequest>,
+            ) -> Reply<'_, super::MarkLostReply> {
+                caller.unary("/cairn.control.v1.Control/MarkLost", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: tells a volume's leader that a former replica, the donor, can supply blocks. The offer is repeated for as
         /// long as the donor is kept.
-        pub async fn offer_donor(
+        pub fn offer_donor(
             &mut self,
             request: impl tonic::IntoRequest<super::OfferDonorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OfferDonorReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/OfferDonor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "OfferDonor"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::OfferDonorReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::OfferDonorRequest>,
+            ) -> Reply<'_, super::OfferDonorReply> {
+                caller.unary("/cairn.control.v1.Control/OfferDonor", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
         /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
-        pub async fn create_join_token(
+        pub fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinToken>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/CreateJoinToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "CreateJoinToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::JoinToken> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::CreateJoinTokenRequest>,
+            ) -> Reply<'_, super::JoinToken> {
+                caller.unary("/cairn.control.v1.Control/CreateJoinToken", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: lists this engine's replicas with their Raft state.
-        pub async fn list_local_replicas(
+        pub fn list_local_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::ListLocalReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLocalReplicasReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListLocalReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("cairn.control.v1.Control", "ListLocalReplicas"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListLocalReplicasReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListLocalReplicasRequest>,
+            ) -> Reply<'_, super::ListLocalReplicasReply> {
+                caller.unary("/cairn.control.v1.Control/ListLocalReplicas", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: tells the meta leader that a replica was created or removed.
-        pub async fn report_replica(
+        pub fn report_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportReplicaReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportReplica"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportReplicaReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportReplicaRequest>,
+            ) -> Reply<'_, super::ReportReplicaReply> {
+                caller.unary("/cairn.control.v1.Control/ReportReplica", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: reports the progress of a replica that replaces another.
-        pub async fn advance_swap(
+        pub fn advance_swap(
             &mut self,
             request: impl tonic::IntoRequest<super::AdvanceSwapRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AdvanceSwapReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/AdvanceSwap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "AdvanceSwap"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::AdvanceSwapReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AdvanceSwapRequest>,
+            ) -> Reply<'_, super::AdvanceSwapReply> {
+                caller.unary("/cairn.control.v1.Control/AdvanceSwap", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: requests permission to open a disk, or announces that the disk is open. Sent to every other engine.
-        pub async fn open_disk(
+        pub fn open_disk(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenDiskReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/OpenDisk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "OpenDisk"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::OpenDiskReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::OpenDiskRequest>,
+            ) -> Reply<'_, super::OpenDiskReply> {
+                caller.unary("/cairn.control.v1.Control/OpenDisk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: reports a starting engine's addresses and disks to the meta leader.
-        pub async fn register_node(
+        pub fn register_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RegisterNodeReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/RegisterNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "RegisterNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::RegisterNodeReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RegisterNodeRequest>,
+            ) -> Reply<'_, super::RegisterNodeReply> {
+                caller.unary("/cairn.control.v1.Control/RegisterNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes a volume's tenant and its placement and tiering policies. The volume counts towards the tenant's quota, but
         /// the quota never rejects this call. Idempotent.
-        pub async fn set_terms(
+        pub fn set_terms(
             &mut self,
             request: impl tonic::IntoRequest<super::SetTermsRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SetTerms",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetTerms"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SetTermsRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/SetTerms", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Replaces or removes a tenant's quota. Existing resources above the quota are kept. Idempotent.
-        pub async fn set_quota(
+        pub fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SetQuota",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetQuota"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::SetQuotaReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SetQuotaRequest>,
+            ) -> Reply<'_, super::SetQuotaReply> {
+                caller.unary("/cairn.control.v1.Control/SetQuota", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists tenants with their quotas and current usage.
-        pub async fn list_tenants(
+        pub fn list_tenants(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTenantsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTenantsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ListTenants",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListTenants"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ListTenantsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ListTenantsRequest>,
+            ) -> Reply<'_, super::ListTenantsReply> {
+                caller.unary("/cairn.control.v1.Control/ListTenants", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Records the space that volumes' backups use in one repository. Called by workers. Idempotent.
-        pub async fn report_backups(
+        pub fn report_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportBackupsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportBackups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportBackups"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportBackupsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportBackupsRequest>,
+            ) -> Reply<'_, super::ReportBackupsReply> {
+                caller.unary("/cairn.control.v1.Control/ReportBackups", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Takes the deleted volumes of a name out of a copy, so that they are undeleted as ordinary volumes. Called by
         /// workers. Idempotent.
-        pub async fn leave_copy(
+        pub fn leave_copy(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveCopyRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/LeaveCopy",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "LeaveCopy"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::LeaveCopyReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::LeaveCopyRequest>,
+            ) -> Reply<'_, super::LeaveCopyReply> {
+                caller.unary("/cairn.control.v1.Control/LeaveCopy", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Checks that quotas and free space allow all these reverts together. Changes nothing.
-        pub async fn admit_reverts(
+        pub fn admit_reverts(
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitRevertsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AdmitRevertsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/AdmitReverts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "AdmitReverts"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::AdmitRevertsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AdmitRevertsRequest>,
+            ) -> Reply<'_, super::AdmitRevertsReply> {
+                caller.unary("/cairn.control.v1.Control/AdmitReverts", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Undeletes several volumes under their names, if quotas allow all of them. Idempotent.
-        pub async fn undelete_volumes(
+        pub fn undelete_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::UndeleteVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/UndeleteVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "UndeleteVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::UndeleteReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::UndeleteVolumesRequest>,
+            ) -> Reply<'_, super::UndeleteReply> {
+                caller.unary("/cairn.control.v1.Control/UndeleteVolumes", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
         /// them in memory, and returns them from GetHealth. Idempotent.
-        pub async fn report_problems(
+        pub fn report_problems(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportProblemsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportProblemsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/ReportProblems",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportProblems"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::ReportProblemsReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportProblemsRequest>,
+            ) -> Reply<'_, super::ReportProblemsReply> {
+                caller.unary("/cairn.control.v1.Control/ReportProblems", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns one page of a month's metered usage.
-        pub async fn get_usage(
+        pub fn get_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::UsageReport>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetUsage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetUsage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::UsageReport> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetUsageRequest>,
+            ) -> Reply<'_, super::UsageReport> {
+                caller.unary("/cairn.control.v1.Control/GetUsage", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Internal: returns this engine's client I/O counters.
-        pub async fn get_traffic(
+        pub fn get_traffic(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::Traffic>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/GetTraffic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetTraffic"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Traffic> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetTrafficRequest>,
+            ) -> Reply<'_, super::Traffic> {
+                caller.unary("/cairn.control.v1.Control/GetTraffic", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the volumes that a worker should archive, and the archive backups that are obsolete. Read-only. A request
         /// that names a volume fails with FAILED_PRECONDITION if the volume is attached or otherwise ineligible, and
         /// UNAVAILABLE if any engine is unreachable.
-        pub async fn plan_sleep(
+        pub fn plan_sleep(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanSleepRequest>,
-        ) -> std::result::Result<tonic::Response<super::SleepPlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/PlanSleep",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanSleep"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::SleepPlan> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::PlanSleepRequest>,
+            ) -> Reply<'_, super::SleepPlan> {
+                caller.unary("/cairn.control.v1.Control/PlanSleep", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Archives a volume: discards its data in favour of a verified backup. Idempotent unless `abandon` is set. Fails with
         /// ABORTED if the volume was used since PlanSleep, or FAILED_PRECONDITION if the volume is still attached.
-        pub async fn sleep_volume(
+        pub fn sleep_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::SleepVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/SleepVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "SleepVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::SleepVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/SleepVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Recalls an archived volume, which workers then restore. Attaching or opening the volume has the same effect.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume's disks lack space.
-        pub async fn wake_volume(
+        pub fn wake_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/cairn.control.v1.Control/WakeVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("cairn.control.v1.Control", "WakeVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'_, super::Volume> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::GetVolumeRequest>,
+            ) -> Reply<'_, super::Volume> {
+                caller.unary("/cairn.control.v1.Control/WakeVolume", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod control_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
-    #[async_trait]
-    pub trait Control: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    use tonic::codegen::http;
+    use tonic::{Request, Response, Status};
+    use crate::grpc::{Answer, Limits};
+    #[tonic::async_trait]
+    pub trait Control: Send + Sync + 'static {
         /// Returns this engine's identity, addresses, disks and meta group membership.
         async fn get_node(
             &self,
-            request: tonic::Request<super::GetNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeInfo>, tonic::Status>;
+            request: Request<super::GetNodeRequest>,
+        ) -> Result<Response<super::NodeInfo>, Status>;
         /// Makes this engine a member of a new cluster. Idempotent.
         async fn init_cluster(
             &self,
-            request: tonic::Request<super::InitClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitClusterReply>,
-            tonic::Status,
-        >;
+            request: Request<super::InitClusterRequest>,
+        ) -> Result<Response<super::InitClusterReply>, Status>;
         /// Adds this engine to a running cluster, even if the node was retired. Idempotent.
         async fn join_cluster(
             &self,
-            request: tonic::Request<super::JoinClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinClusterReply>,
-            tonic::Status,
-        >;
+            request: Request<super::JoinClusterRequest>,
+        ) -> Result<Response<super::JoinClusterReply>, Status>;
         /// Returns the cluster's status, from the catalogue and the engines' live state.
         async fn get_cluster(
             &self,
-            request: tonic::Request<super::GetClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterStatus>, tonic::Status>;
+            request: Request<super::GetClusterRequest>,
+        ) -> Result<Response<super::ClusterStatus>, Status>;
         /// Returns the entire catalogue, for engines outside the meta group and for troubleshooting.
         async fn get_catalogue(
             &self,
-            request: tonic::Request<super::GetCatalogueRequest>,
-        ) -> std::result::Result<tonic::Response<super::Catalogue>, tonic::Status>;
-        /// Server streaming response type for the WatchCatalogue method.
+            request: Request<super::GetCatalogueRequest>,
+        ) -> Result<Response<super::Catalogue>, Status>;
         type WatchCatalogueStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CataloguePiece, tonic::Status>,
+                Item = Result<super::CataloguePiece, Status>,
             >
-            + std::marker::Send
-            + 'static;
+            + Send
+            + 'static
+        where
+            Self: Sized;
         /// Internal: streams the changes to the meta leader's catalogue since a revision, or the entire catalogue.
         async fn watch_catalogue(
             &self,
-            request: tonic::Request<super::WatchCatalogueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::WatchCatalogueStream>,
-            tonic::Status,
-        >;
+            request: Request<super::WatchCatalogueRequest>,
+        ) -> Result<Response<Self::WatchCatalogueStream>, Status>
+        where
+            Self: Sized;
         /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
         /// serve I/O, then returns its current state. Idempotent by name.
         ///
@@ -6304,59 +5210,50 @@ pub mod control_server {
         /// with UNAVAILABLE while a sync cycle is being applied.
         async fn create_volume(
             &self,
-            request: tonic::Request<super::CreateVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::CreateVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Lists volumes with their live state.
         async fn list_volumes(
             &self,
-            request: tonic::Request<super::ListVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListVolumesReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListVolumesRequest>,
+        ) -> Result<Response<super::ListVolumesReply>, Status>;
         /// Returns the volumes that may have changed since an earlier call. Replica changes appear after about a second.
         /// Requires a meta leader.
         async fn watch_volumes(
             &self,
-            request: tonic::Request<super::WatchVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WatchVolumesReply>,
-            tonic::Status,
-        >;
+            request: Request<super::WatchVolumesRequest>,
+        ) -> Result<Response<super::WatchVolumesReply>, Status>;
         /// Returns a volume with its live state.
         async fn get_volume(
             &self,
-            request: tonic::Request<super::GetVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::GetVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Deletes a volume, or moves the volume to the recycle bin if a retention period applies. Waits up to 5 seconds for
         /// the replicas to be removed. A retry after completion fails with NOT_FOUND. Fails with FAILED_PRECONDITION if the
         /// request needs `force` (reason NEEDS_FORCE, except for a shared or exported volume) or a choice about snapshots
         /// (HAS_SNAPSHOTS).
         async fn delete_volume(
             &self,
-            request: tonic::Request<super::DeleteVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteVolumeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::DeleteVolumeRequest>,
+        ) -> Result<Response<super::DeleteVolumeReply>, Status>;
         /// Expands a volume asynchronously; `Volume.served_bytes` shows when the new size is in effect. Idempotent. Fails with
         /// FAILED_PRECONDITION if the volume would shrink or exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota
         /// would be exceeded.
         async fn resize_volume(
             &self,
-            request: tonic::Request<super::ResizeVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::ResizeVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Changes a volume's I/O limits. Absent fields are left unchanged. Idempotent.
         async fn limit_volume(
             &self,
-            request: tonic::Request<super::LimitVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::LimitVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Changes a volume's replica count. Replicas are added or removed in the background, while the volume stays online.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume has no quorum or new replicas cannot be placed.
         async fn set_replicas(
             &self,
-            request: tonic::Request<super::SetReplicasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::SetReplicasRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Attaches a volume to a named client and fences the previous holder. All older connections of this client are
         /// closed, on every engine, before the reply. Idempotent.
         ///
@@ -6365,112 +5262,109 @@ pub mod control_server {
         /// contains.
         async fn attach_volume(
             &self,
-            request: tonic::Request<super::AttachVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
+            request: Request<super::AttachVolumeRequest>,
+        ) -> Result<Response<super::Attachment>, Status>;
         /// Attaches a volume to one of two clients that share it for a live migration. The first client is the writer. The
         /// second, the successor, can read, and takes over with its first write. A former writer becomes the successor again
         /// by setting `instead_of` equal to `generation`. Idempotent. Fails with INVALID_ARGUMENT if `force` is set, and
         /// FAILED_PRECONDITION if a live client has an exclusive attachment.
         async fn share_volume(
             &self,
-            request: tonic::Request<super::AttachVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
+            request: Request<super::AttachVolumeRequest>,
+        ) -> Result<Response<super::Attachment>, Status>;
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
         /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
         /// UNIMPLEMENTED while any engine is of an earlier release.
         async fn fence_mount(
             &self,
-            request: tonic::Request<super::FenceMountRequest>,
-        ) -> std::result::Result<tonic::Response<super::FenceMountReply>, tonic::Status>;
+            request: Request<super::FenceMountRequest>,
+        ) -> Result<Response<super::FenceMountReply>, Status>;
         /// Tells a file server whether it may serve a mount. The answer holds for as long as that server stays attached.
         async fn admit_mount(
             &self,
-            request: tonic::Request<super::AdmitMountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AdmitMountReply>, tonic::Status>;
+            request: Request<super::AdmitMountRequest>,
+        ) -> Result<Response<super::AdmitMountReply>, Status>;
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
         /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         async fn export_volume(
             &self,
-            request: tonic::Request<super::ExportVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::IscsiTarget>, tonic::Status>;
+            request: Request<super::ExportVolumeRequest>,
+        ) -> Result<Response<super::IscsiTarget>, Status>;
         /// Internal: makes a client the writer of a shared volume, or an engine the server of an iSCSI export.
         async fn take_over(
             &self,
-            request: tonic::Request<super::TakeOverRequest>,
-        ) -> std::result::Result<tonic::Response<super::TakeOverReply>, tonic::Status>;
+            request: Request<super::TakeOverRequest>,
+        ) -> Result<Response<super::TakeOverReply>, Status>;
         /// Internal: returns this engine's iSCSI address, and whether this engine serves a volume.
         async fn get_portal(
             &self,
-            request: tonic::Request<super::GetPortalRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetPortalReply>, tonic::Status>;
-        /// Server streaming response type for the ForwardIscsi method.
+            request: Request<super::GetPortalRequest>,
+        ) -> Result<Response<super::GetPortalReply>, Status>;
         type ForwardIscsiStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::NbdBytes, tonic::Status>,
+                Item = Result<super::NbdBytes, Status>,
             >
-            + std::marker::Send
-            + 'static;
+            + Send
+            + 'static
+        where
+            Self: Sized;
         /// Internal: tunnels an iSCSI session that logged in at another engine. The first message describes the login.
         async fn forward_iscsi(
             &self,
-            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ForwardIscsiStream>,
-            tonic::Status,
-        >;
+            request: Request<tonic::Streaming<super::NbdBytes>>,
+        ) -> Result<Response<Self::ForwardIscsiStream>, Status>
+        where
+            Self: Sized;
         /// Detaches a volume and raises the attachment epoch, which fences the current writer. Idempotent if `client` is set.
         /// A request with neither `client` nor `force` fails with FAILED_PRECONDITION if the holder is alive or the volume is
         /// shared.
         async fn detach_volume(
             &self,
-            request: tonic::Request<super::DetachVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DetachVolumeReply>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the OpenNbd method.
+            request: Request<super::DetachVolumeRequest>,
+        ) -> Result<Response<super::DetachVolumeReply>, Status>;
         type OpenNbdStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::NbdBytes, tonic::Status>,
+                Item = Result<super::NbdBytes, Status>,
             >
-            + std::marker::Send
-            + 'static;
+            + Send
+            + 'static
+        where
+            Self: Sized;
         /// Tunnels an NBD connection, starting with the handshake, for clients that cannot reach this engine's NBD listeners.
         /// Fails with PERMISSION_DENIED unless the caller has a certificate, uses the control socket, or connects over
         /// loopback to an engine whose NBD network listener does not require TLS.
         async fn open_nbd(
             &self,
-            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
-        ) -> std::result::Result<tonic::Response<Self::OpenNbdStream>, tonic::Status>;
-        /// Server streaming response type for the RestoreVolume method.
+            request: Request<tonic::Streaming<super::NbdBytes>>,
+        ) -> Result<Response<Self::OpenNbdStream>, Status>
+        where
+            Self: Sized;
         type RestoreVolumeStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RestoreReply, tonic::Status>,
+                Item = Result<super::RestoreReply, Status>,
             >
-            + std::marker::Send
-            + 'static;
+            + Send
+            + 'static
+        where
+            Self: Sized;
         /// Writes backup data into a volume created with `source_backup`. Each request gets one reply, and unanswered requests
         /// are safe to resend. The stream ends with UNAVAILABLE when the volume's leader changes or after 15 seconds without a
         /// request, and with RESOURCE_EXHAUSTED if the pool is full.
         async fn restore_volume(
             &self,
-            request: tonic::Request<tonic::Streaming<super::RestoreRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::RestoreVolumeStream>,
-            tonic::Status,
-        >;
+            request: Request<tonic::Streaming<super::RestoreRequest>>,
+        ) -> Result<Response<Self::RestoreVolumeStream>, Status>
+        where
+            Self: Sized;
         /// Rewraps a volume's data key with the current version of the same or another master key, without interrupting I/O.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume is not encrypted, or the key service fails or rejects the
         /// key (KEY_REFUSED).
         async fn rewrap_volume(
             &self,
-            request: tonic::Request<super::RewrapVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RewrapVolumeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::RewrapVolumeRequest>,
+        ) -> Result<Response<super::RewrapVolumeReply>, Status>;
         /// Returns this engine's view of the key services, and the master key versions that volumes depend on.
         async fn get_key_status(
             &self,
-            request: tonic::Request<super::GetKeyStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::KeyStatus>, tonic::Status>;
+            request: Request<super::GetKeyStatusRequest>,
+        ) -> Result<Response<super::KeyStatus>, Status>;
         /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
         /// returned snapshot may still be CREATING. Idempotent by name.
         ///
@@ -6478,4913 +5372,1128 @@ pub mod control_server {
         /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
         async fn create_snapshot(
             &self,
-            request: tonic::Request<super::CreateSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
+            request: Request<super::CreateSnapshotRequest>,
+        ) -> Result<Response<super::Snapshot>, Status>;
         /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
         /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
         /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
         async fn create_snapshots_together(
             &self,
-            request: tonic::Request<super::CreateSnapshotsTogetherRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSnapshotsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::CreateSnapshotsTogetherRequest>,
+        ) -> Result<Response<super::ListSnapshotsReply>, Status>;
         async fn list_snapshots(
             &self,
-            request: tonic::Request<super::ListSnapshotsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSnapshotsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListSnapshotsRequest>,
+        ) -> Result<Response<super::ListSnapshotsReply>, Status>;
         async fn get_snapshot(
             &self,
-            request: tonic::Request<super::GetSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
+            request: Request<super::GetSnapshotRequest>,
+        ) -> Result<Response<super::Snapshot>, Status>;
         /// Deletes a snapshot, or moves the snapshot to the recycle bin if a retention period applies. Waits up to 10 seconds
         /// for the deletion. A retry after completion fails with NOT_FOUND.
         async fn delete_snapshot(
             &self,
-            request: tonic::Request<super::DeleteSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteSnapshotReply>,
-            tonic::Status,
-        >;
+            request: Request<super::DeleteSnapshotRequest>,
+        ) -> Result<Response<super::DeleteSnapshotReply>, Status>;
         /// Works like DeleteVolume, but always uses the recycle bin, where an encrypted volume keeps its key. Fails with
         /// FAILED_PRECONDITION while the volume is being created, restored or deleted.
         async fn bin_volume(
             &self,
-            request: tonic::Request<super::DeleteVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteVolumeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::DeleteVolumeRequest>,
+        ) -> Result<Response<super::DeleteVolumeReply>, Status>;
         /// Lists the volumes and snapshots in the recycle bin.
         async fn list_bin(
             &self,
-            request: tonic::Request<super::ListBinRequest>,
-        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
+            request: Request<super::ListBinRequest>,
+        ) -> Result<Response<super::BinEntries>, Status>;
         /// Permanently deletes the given recycle bin entries, and returns those that still existed. Idempotent.
         async fn empty_bin(
             &self,
-            request: tonic::Request<super::BinEntries>,
-        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
+            request: Request<super::BinEntries>,
+        ) -> Result<Response<super::BinEntries>, Status>;
         /// Recovers a volume or snapshot from the recycle bin. Idempotent. Fails with NOT_FOUND if the entry is gone, and
         /// ALREADY_EXISTS if the name is taken.
         async fn undelete(
             &self,
-            request: tonic::Request<super::UndeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status>;
+            request: Request<super::UndeleteRequest>,
+        ) -> Result<Response<super::UndeleteReply>, Status>;
         /// Sets a volume's recycle bin retention, recovery point setting and PVC manifest. Idempotent.
         async fn protect_volume(
             &self,
-            request: tonic::Request<super::ProtectVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::ProtectVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Lists a volume's recovery points, which are automatic, short-lived snapshots. Fails with UNAVAILABLE if the volume
         /// has no leader.
         async fn list_points(
             &self,
-            request: tonic::Request<super::GetVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPointsReply>, tonic::Status>;
+            request: Request<super::GetVolumeRequest>,
+        ) -> Result<Response<super::ListPointsReply>, Status>;
         /// Takes a recovery point before a pod starts. Succeeds without taking one if recovery points are disabled or space is
         /// short. Idempotent per pod.
         async fn create_point(
             &self,
-            request: tonic::Request<super::CreatePointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreatePointReply>,
-            tonic::Status,
-        >;
+            request: Request<super::CreatePointRequest>,
+        ) -> Result<Response<super::CreatePointReply>, Status>;
         /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
         /// is gone, and UNAVAILABLE if the conversion has not finished yet.
         async fn keep_point(
             &self,
-            request: tonic::Request<super::CreateSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
+            request: Request<super::CreateSnapshotRequest>,
+        ) -> Result<Response<super::Snapshot>, Status>;
         /// Calculates how much data a revert would change, one page per call. Read-only. Fails with NOT_FOUND if no snapshot
         /// or recovery point matches, and UNAVAILABLE if the volume has no leader.
         async fn plan_revert(
             &self,
-            request: tonic::Request<super::PlanRevertRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertPlan>, tonic::Status>;
+            request: Request<super::PlanRevertRequest>,
+        ) -> Result<Response<super::RevertPlan>, Status>;
         /// Starts reverting a volume to a snapshot. A retry with the same `undo_snapshot` only reports progress, but fails
         /// with ALREADY_EXISTS if the revert has finished and the volume has been attached since. A new revert fails with
         /// FAILED_PRECONDITION if the volume is in use, the target is not ready, or a disk lacks space.
         async fn revert_volume(
             &self,
-            request: tonic::Request<super::RevertVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
+            request: Request<super::RevertVolumeRequest>,
+        ) -> Result<Response<super::RevertProgress>, Status>;
         /// Returns the progress of the revert with the named undo snapshot. Fails with ABORTED if there is no such revert, or
         /// the revert was cancelled.
         async fn get_revert(
             &self,
-            request: tonic::Request<super::GetSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
+            request: Request<super::GetSnapshotRequest>,
+        ) -> Result<Response<super::RevertProgress>, Status>;
         /// Cancels a running revert and restores the content from before the revert. Fails with FAILED_PRECONDITION if no
         /// revert is running, as on a retry after the cancellation has finished.
         async fn cancel_revert(
             &self,
-            request: tonic::Request<super::CancelRevertRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CancelRevertReply>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the DiffSnapshots method.
+            request: Request<super::CancelRevertRequest>,
+        ) -> Result<Response<super::CancelRevertReply>, Status>;
         type DiffSnapshotsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::DiffSnapshotsReply, tonic::Status>,
+                Item = Result<super::DiffSnapshotsReply, Status>,
             >
-            + std::marker::Send
-            + 'static;
+            + Send
+            + 'static
+        where
+            Self: Sized;
         /// Streams, in offset order, the extents that changed between two snapshots of a volume, or all extents of one
         /// snapshot. An interrupted stream can be resumed on any engine from the last `next_byte`. Fails with
         /// FAILED_PRECONDITION if a snapshot is not ready, and INVALID_ARGUMENT if `from` is newer than `to`.
         async fn diff_snapshots(
             &self,
-            request: tonic::Request<super::DiffSnapshotsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::DiffSnapshotsStream>,
-            tonic::Status,
-        >;
+            request: Request<super::DiffSnapshotsRequest>,
+        ) -> Result<Response<Self::DiffSnapshotsStream>, Status>
+        where
+            Self: Sized;
         /// Internal: asks a volume's leader to quiesce writes, take a snapshot while quiesced, or resume writes.
         async fn hold_volume(
             &self,
-            request: tonic::Request<super::HoldVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::HoldVolumeReply>, tonic::Status>;
+            request: Request<super::HoldVolumeRequest>,
+        ) -> Result<Response<super::HoldVolumeReply>, Status>;
         /// Internal: freezes or thaws a volume's filesystem on this node. A thaw fails with FAILED_PRECONDITION unless the
         /// freeze was still in effect.
         async fn freeze_volume(
             &self,
-            request: tonic::Request<super::FreezeVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FreezeVolumeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::FreezeVolumeRequest>,
+        ) -> Result<Response<super::FreezeVolumeReply>, Status>;
         /// Internal: reports that a volume's leader has created or deleted a snapshot.
         async fn report_snapshot(
             &self,
-            request: tonic::Request<super::ReportSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportSnapshotReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportSnapshotRequest>,
+        ) -> Result<Response<super::ReportSnapshotReply>, Status>;
         /// Internal: reports that a replica of a clone no longer depends on the clone's source.
         async fn report_whole(
             &self,
-            request: tonic::Request<super::ReportWholeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportWholeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportWholeRequest>,
+        ) -> Result<Response<super::ReportWholeReply>, Status>;
         /// Starts replacing a disk with another in the background. Idempotent: a retry reports progress. Fails with
         /// FAILED_PRECONDITION if the new disk is offline, in another pool or short of space, or an affected volume has no
         /// quorum.
         async fn replace_disk(
             &self,
-            request: tonic::Request<super::ReplaceDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status>;
+            request: Request<super::ReplaceDiskRequest>,
+        ) -> Result<Response<super::Replacement>, Status>;
         /// Declares all disks of a permanently failed node lost. Their replicas are rebuilt on other nodes in the background.
         /// Idempotent. Fails with FAILED_PRECONDITION if the node still responds.
         async fn remove_node(
             &self,
-            request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNodeReply>, tonic::Status>;
+            request: Request<super::RemoveNodeRequest>,
+        ) -> Result<Response<super::RemoveNodeReply>, Status>;
         /// Starts evacuating a disk in the background, and then removes the disk permanently. Idempotent: a retry reports
         /// progress. Fails with FAILED_PRECONDITION if the replicas cannot be moved.
         async fn remove_disk(
             &self,
-            request: tonic::Request<super::RemoveDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiskRemoval>, tonic::Status>;
+            request: Request<super::RemoveDiskRequest>,
+        ) -> Result<Response<super::DiskRemoval>, Status>;
         /// Returns the progress of a disk replacement. Fails with NOT_FOUND if the disk has no replacement.
         async fn get_replacement(
             &self,
-            request: tonic::Request<super::GetReplacementRequest>,
-        ) -> std::result::Result<tonic::Response<super::Replacement>, tonic::Status>;
+            request: Request<super::GetReplacementRequest>,
+        ) -> Result<Response<super::Replacement>, Status>;
         /// Returns which nodes their watchers have voted unreachable, which have drain approval, and which volumes are
         /// blocked. The meta leader answers from memory, without polling the nodes.
         async fn get_health(
             &self,
-            request: tonic::Request<super::GetHealthRequest>,
-        ) -> std::result::Result<tonic::Response<super::Health>, tonic::Status>;
+            request: Request<super::GetHealthRequest>,
+        ) -> Result<Response<super::Health>, Status>;
         /// Requests approval to take a node offline, without waiting: repeat the call until `Drain.granted` is set. The call
         /// starts the necessary preparations and renews an existing approval. The approvals of all holders combined never
         /// break a quorum. Fails with FAILED_PRECONDITION if `retire` is unset and the same holder is retiring the node.
         async fn drain_node(
             &self,
-            request: tonic::Request<super::DrainNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Drain>, tonic::Status>;
+            request: Request<super::DrainNodeRequest>,
+        ) -> Result<Response<super::Drain>, Status>;
         /// Releases a drain approval or withdraws a pending request. Idempotent: succeeds if there is neither.
         async fn return_node(
             &self,
-            request: tonic::Request<super::ReturnNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReturnNodeReply>, tonic::Status>;
+            request: Request<super::ReturnNodeRequest>,
+        ) -> Result<Response<super::ReturnNodeReply>, Status>;
         /// Sets a node's zone and rack. The configuration of the node's engine takes precedence. Idempotent.
         async fn locate_node(
             &self,
-            request: tonic::Request<super::LocateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateNodeReply>, tonic::Status>;
+            request: Request<super::LocateNodeRequest>,
+        ) -> Result<Response<super::LocateNodeReply>, Status>;
         /// Throttles, pauses or resumes rebuilds cluster-wide. Absent fields are left unchanged. Idempotent.
         async fn set_rebuilds(
             &self,
-            request: tonic::Request<super::SetRebuildsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebuildSettings>, tonic::Status>;
+            request: Request<super::SetRebuildsRequest>,
+        ) -> Result<Response<super::RebuildSettings>, Status>;
         /// Starts an online move of a volume to another pool, or of one replica to another node, and returns without waiting.
         /// Idempotent if the destination is named. Fails with FAILED_PRECONDITION if the replicas cannot be placed.
         async fn move_volume(
             &self,
-            request: tonic::Request<super::MoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::MoveVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Changes a volume's settings and labels atomically. Absent fields are left unchanged. Idempotent. Fails with
         /// INVALID_ARGUMENT for a setting that cannot change in place.
         async fn update_volume(
             &self,
-            request: tonic::Request<super::UpdateVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::UpdateVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Explains a volume's replica placement and pending work. Works without a quorum.
         async fn explain_volume(
             &self,
-            request: tonic::Request<super::ExplainVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Explanation>, tonic::Status>;
+            request: Request<super::ExplainVolumeRequest>,
+        ) -> Result<Response<super::Explanation>, Status>;
         /// Predicts which volumes would stop without the given nodes, using the rule for drain approvals. Read-only. Works
         /// without a quorum. Fails with NOT_FOUND for an unknown node, zone or rack.
         async fn what_if(
             &self,
-            request: tonic::Request<super::WhatIfRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhatIfReply>, tonic::Status>;
+            request: Request<super::WhatIfRequest>,
+        ) -> Result<Response<super::WhatIfReply>, Status>;
         /// Recovers a volume from one replica after a permanent loss of quorum. Acknowledged writes may be lost. A retry
         /// completes an interrupted salvage. Fails with FAILED_PRECONDITION if the volume is not eligible, and ABORTED if
         /// another request is salvaging or deleting the volume.
         async fn salvage_volume(
             &self,
-            request: tonic::Request<super::SalvageVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
+            request: Request<super::SalvageVolumeRequest>,
+        ) -> Result<Response<super::SalvageReply>, Status>;
         /// Recreates the meta group from the state of the surviving engines. A retry completes an interrupted salvage. Needs
         /// no quorum, and fails with FAILED_PRECONDITION while the meta group has one.
         async fn salvage_cluster(
             &self,
-            request: tonic::Request<super::SalvageClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
+            request: Request<super::SalvageClusterRequest>,
+        ) -> Result<Response<super::SalvageReply>, Status>;
         /// Internal: returns this engine's local copy of the catalogue and its replicas, for a salvage.
         async fn get_remains(
             &self,
-            request: tonic::Request<super::GetRemainsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRemainsReply>, tonic::Status>;
+            request: Request<super::GetRemainsRequest>,
+        ) -> Result<Response<super::GetRemainsReply>, Status>;
         /// Internal: makes a local replica the only member of its group.
         async fn salvage_replica(
             &self,
-            request: tonic::Request<super::SalvageReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SalvageReplicaReply>,
-            tonic::Status,
-        >;
+            request: Request<super::SalvageReplicaRequest>,
+        ) -> Result<Response<super::SalvageReplicaReply>, Status>;
         /// Returns recent metrics from every reachable engine. Works without a quorum.
         async fn get_activity(
             &self,
-            request: tonic::Request<super::GetActivityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Activity>, tonic::Status>;
+            request: Request<super::GetActivityRequest>,
+        ) -> Result<Response<super::Activity>, Status>;
         /// Returns the newest audit log entries of every reachable engine. Works without a quorum.
         async fn list_changes(
             &self,
-            request: tonic::Request<super::ListChangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListChangesReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListChangesRequest>,
+        ) -> Result<Response<super::ListChangesReply>, Status>;
         /// Internal: tells the meta leader which of the nodes that the caller watches are unreachable.
         async fn report_silence(
             &self,
-            request: tonic::Request<super::ReportSilenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportSilenceReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportSilenceRequest>,
+        ) -> Result<Response<super::ReportSilenceReply>, Status>;
         /// Internal: checks that an engine is alive, without accessing a disk.
         async fn ping(
             &self,
-            request: tonic::Request<super::PingRequest>,
-        ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status>;
+            request: Request<super::PingRequest>,
+        ) -> Result<Response<super::PingReply>, Status>;
         /// Lists a node's block devices, and whether each can be added as a disk.
         async fn list_devices(
             &self,
-            request: tonic::Request<super::ListDevicesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListDevicesReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListDevicesRequest>,
+        ) -> Result<Response<super::ListDevicesReply>, Status>;
         /// Adds a device or file to a node as a disk. The change is persistent and needs no restart. Idempotent. Fails with
         /// FAILED_PRECONDITION if the device is in use or contains other data, and ALREADY_EXISTS if the disk is in another
         /// pool and `change_pool` is unset.
         async fn add_disk(
             &self,
-            request: tonic::Request<super::AddDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Disk>, tonic::Status>;
+            request: Request<super::AddDiskRequest>,
+        ) -> Result<Response<super::Disk>, Status>;
         /// Returns each pool's capacity and usage, and the largest volume that currently fits.
         async fn list_pools(
             &self,
-            request: tonic::Request<super::ListPoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolsReply>, tonic::Status>;
+            request: Request<super::ListPoolsRequest>,
+        ) -> Result<Response<super::ListPoolsReply>, Status>;
         /// Starts, stops or queries a scrub, which reads a disk to detect corruption. Starting a scrub that is already running
         /// succeeds. Fails with FAILED_PRECONDITION if the disk is not in service, and UNAVAILABLE if its engine is
         /// unreachable.
         async fn scrub_disk(
             &self,
-            request: tonic::Request<super::ScrubDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::Scrub>, tonic::Status>;
+            request: Request<super::ScrubDiskRequest>,
+        ) -> Result<Response<super::Scrub>, Status>;
         /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         async fn repair_volume(
             &self,
-            request: tonic::Request<super::RepairVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RepairVolumeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::RepairVolumeRequest>,
+        ) -> Result<Response<super::RepairVolumeReply>, Status>;
         /// Returns the lost blocks listed by a volume's leader, even for a deleted volume whose snapshots were kept. Fails
         /// with UNAVAILABLE if the volume has no leader.
         async fn get_lost_blocks(
             &self,
-            request: tonic::Request<super::GetLostBlocksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetLostBlocksReply>,
-            tonic::Status,
-        >;
+            request: Request<super::GetLostBlocksRequest>,
+        ) -> Result<Response<super::GetLostBlocksReply>, Status>;
         /// Marks blocks that are missing from a backup as lost, in a standby or in a volume being restored from that backup.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         async fn mark_lost(
             &self,
-            request: tonic::Request<super::MarkLostRequest>,
-        ) -> std::result::Result<tonic::Response<super::MarkLostReply>, tonic::Status>;
+            request: Request<super::MarkLostRequest>,
+        ) -> Result<Response<super::MarkLostReply>, Status>;
         /// Internal: tells a volume's leader that a former replica, the donor, can supply blocks. The offer is repeated for as
         /// long as the donor is kept.
         async fn offer_donor(
             &self,
-            request: tonic::Request<super::OfferDonorRequest>,
-        ) -> std::result::Result<tonic::Response<super::OfferDonorReply>, tonic::Status>;
+            request: Request<super::OfferDonorRequest>,
+        ) -> Result<Response<super::OfferDonorReply>, Status>;
         /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
         /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
         async fn create_join_token(
             &self,
-            request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinToken>, tonic::Status>;
+            request: Request<super::CreateJoinTokenRequest>,
+        ) -> Result<Response<super::JoinToken>, Status>;
         /// Internal: lists this engine's replicas with their Raft state.
         async fn list_local_replicas(
             &self,
-            request: tonic::Request<super::ListLocalReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLocalReplicasReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListLocalReplicasRequest>,
+        ) -> Result<Response<super::ListLocalReplicasReply>, Status>;
         /// Internal: tells the meta leader that a replica was created or removed.
         async fn report_replica(
             &self,
-            request: tonic::Request<super::ReportReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportReplicaReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportReplicaRequest>,
+        ) -> Result<Response<super::ReportReplicaReply>, Status>;
         /// Internal: reports the progress of a replica that replaces another.
         async fn advance_swap(
             &self,
-            request: tonic::Request<super::AdvanceSwapRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AdvanceSwapReply>,
-            tonic::Status,
-        >;
+            request: Request<super::AdvanceSwapRequest>,
+        ) -> Result<Response<super::AdvanceSwapReply>, Status>;
         /// Internal: requests permission to open a disk, or announces that the disk is open. Sent to every other engine.
         async fn open_disk(
             &self,
-            request: tonic::Request<super::OpenDiskRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenDiskReply>, tonic::Status>;
+            request: Request<super::OpenDiskRequest>,
+        ) -> Result<Response<super::OpenDiskReply>, Status>;
         /// Internal: reports a starting engine's addresses and disks to the meta leader.
         async fn register_node(
             &self,
-            request: tonic::Request<super::RegisterNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RegisterNodeReply>,
-            tonic::Status,
-        >;
+            request: Request<super::RegisterNodeRequest>,
+        ) -> Result<Response<super::RegisterNodeReply>, Status>;
         /// Changes a volume's tenant and its placement and tiering policies. The volume counts towards the tenant's quota, but
         /// the quota never rejects this call. Idempotent.
         async fn set_terms(
             &self,
-            request: tonic::Request<super::SetTermsRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::SetTermsRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Replaces or removes a tenant's quota. Existing resources above the quota are kept. Idempotent.
         async fn set_quota(
             &self,
-            request: tonic::Request<super::SetQuotaRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status>;
+            request: Request<super::SetQuotaRequest>,
+        ) -> Result<Response<super::SetQuotaReply>, Status>;
         /// Lists tenants with their quotas and current usage.
         async fn list_tenants(
             &self,
-            request: tonic::Request<super::ListTenantsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTenantsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ListTenantsRequest>,
+        ) -> Result<Response<super::ListTenantsReply>, Status>;
         /// Records the space that volumes' backups use in one repository. Called by workers. Idempotent.
         async fn report_backups(
             &self,
-            request: tonic::Request<super::ReportBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportBackupsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportBackupsRequest>,
+        ) -> Result<Response<super::ReportBackupsReply>, Status>;
         /// Takes the deleted volumes of a name out of a copy, so that they are undeleted as ordinary volumes. Called by
         /// workers. Idempotent.
         async fn leave_copy(
             &self,
-            request: tonic::Request<super::LeaveCopyRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveCopyReply>, tonic::Status>;
+            request: Request<super::LeaveCopyRequest>,
+        ) -> Result<Response<super::LeaveCopyReply>, Status>;
         /// Checks that quotas and free space allow all these reverts together. Changes nothing.
         async fn admit_reverts(
             &self,
-            request: tonic::Request<super::AdmitRevertsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AdmitRevertsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::AdmitRevertsRequest>,
+        ) -> Result<Response<super::AdmitRevertsReply>, Status>;
         /// Undeletes several volumes under their names, if quotas allow all of them. Idempotent.
         async fn undelete_volumes(
             &self,
-            request: tonic::Request<super::UndeleteVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status>;
+            request: Request<super::UndeleteVolumesRequest>,
+        ) -> Result<Response<super::UndeleteReply>, Status>;
         /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
         /// them in memory, and returns them from GetHealth. Idempotent.
         async fn report_problems(
             &self,
-            request: tonic::Request<super::ReportProblemsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportProblemsReply>,
-            tonic::Status,
-        >;
+            request: Request<super::ReportProblemsRequest>,
+        ) -> Result<Response<super::ReportProblemsReply>, Status>;
         /// Returns one page of a month's metered usage.
         async fn get_usage(
             &self,
-            request: tonic::Request<super::GetUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::UsageReport>, tonic::Status>;
+            request: Request<super::GetUsageRequest>,
+        ) -> Result<Response<super::UsageReport>, Status>;
         /// Internal: returns this engine's client I/O counters.
         async fn get_traffic(
             &self,
-            request: tonic::Request<super::GetTrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::Traffic>, tonic::Status>;
+            request: Request<super::GetTrafficRequest>,
+        ) -> Result<Response<super::Traffic>, Status>;
         /// Returns the volumes that a worker should archive, and the archive backups that are obsolete. Read-only. A request
         /// that names a volume fails with FAILED_PRECONDITION if the volume is attached or otherwise ineligible, and
         /// UNAVAILABLE if any engine is unreachable.
         async fn plan_sleep(
             &self,
-            request: tonic::Request<super::PlanSleepRequest>,
-        ) -> std::result::Result<tonic::Response<super::SleepPlan>, tonic::Status>;
+            request: Request<super::PlanSleepRequest>,
+        ) -> Result<Response<super::SleepPlan>, Status>;
         /// Archives a volume: discards its data in favour of a verified backup. Idempotent unless `abandon` is set. Fails with
         /// ABORTED if the volume was used since PlanSleep, or FAILED_PRECONDITION if the volume is still attached.
         async fn sleep_volume(
             &self,
-            request: tonic::Request<super::SleepVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::SleepVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
         /// Recalls an archived volume, which workers then restore. Attaching or opening the volume has the same effect.
         /// Idempotent. Fails with FAILED_PRECONDITION if the volume's disks lack space.
         async fn wake_volume(
             &self,
-            request: tonic::Request<super::GetVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+            request: Request<super::GetVolumeRequest>,
+        ) -> Result<Response<super::Volume>, Status>;
     }
     #[derive(Debug)]
-    pub struct ControlServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
+    pub struct ControlServer<T>(Arc<T>, Limits);
     impl<T> ControlServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
+        pub fn new(service: T) -> Self {
+            Self(Arc::new(service), Limits::default())
         }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.1.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// By default there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.1.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ControlServer<T>
-    where
-        T: Control,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/cairn.control.v1.Control/GetNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetNodeRequest>
-                    for GetNodeSvc<T> {
-                        type Response = super::NodeInfo;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/InitCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::InitClusterRequest>
-                    for InitClusterSvc<T> {
-                        type Response = super::InitClusterReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::init_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/JoinCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::JoinClusterRequest>
-                    for JoinClusterSvc<T> {
-                        type Response = super::JoinClusterReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::join_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetClusterRequest>
-                    for GetClusterSvc<T> {
-                        type Response = super::ClusterStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetCatalogue" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCatalogueSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetCatalogueRequest>
-                    for GetCatalogueSvc<T> {
-                        type Response = super::Catalogue;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCatalogueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_catalogue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCatalogueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/WatchCatalogue" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchCatalogueSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::WatchCatalogueRequest>
-                    for WatchCatalogueSvc<T> {
-                        type Response = super::CataloguePiece;
-                        type ResponseStream = T::WatchCatalogueStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchCatalogueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::watch_catalogue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchCatalogueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CreateVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateVolumeRequest>
-                    for CreateVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListVolumesRequest>
-                    for ListVolumesSvc<T> {
-                        type Response = super::ListVolumesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/WatchVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchVolumesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::WatchVolumesRequest>
-                    for WatchVolumesSvc<T> {
-                        type Response = super::WatchVolumesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::watch_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetVolumeRequest>
-                    for GetVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/DeleteVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::DeleteVolumeRequest>
-                    for DeleteVolumeSvc<T> {
-                        type Response = super::DeleteVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::delete_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ResizeVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResizeVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ResizeVolumeRequest>
-                    for ResizeVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResizeVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::resize_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResizeVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/LimitVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct LimitVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::LimitVolumeRequest>
-                    for LimitVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LimitVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::limit_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LimitVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SetReplicas" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetReplicasSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SetReplicasRequest>
-                    for SetReplicasSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetReplicasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::set_replicas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetReplicasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/AttachVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct AttachVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AttachVolumeRequest>
-                    for AttachVolumeSvc<T> {
-                        type Response = super::Attachment;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AttachVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::attach_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AttachVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ShareVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ShareVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AttachVolumeRequest>
-                    for ShareVolumeSvc<T> {
-                        type Response = super::Attachment;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AttachVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::share_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ShareVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/FenceMount" => {
-                    #[allow(non_camel_case_types)]
-                    struct FenceMountSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::FenceMountRequest>
-                    for FenceMountSvc<T> {
-                        type Response = super::FenceMountReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FenceMountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::fence_mount(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FenceMountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/AdmitMount" => {
-                    #[allow(non_camel_case_types)]
-                    struct AdmitMountSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AdmitMountRequest>
-                    for AdmitMountSvc<T> {
-                        type Response = super::AdmitMountReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AdmitMountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::admit_mount(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AdmitMountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ExportVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ExportVolumeRequest>
-                    for ExportVolumeSvc<T> {
-                        type Response = super::IscsiTarget;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::export_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/TakeOver" => {
-                    #[allow(non_camel_case_types)]
-                    struct TakeOverSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::TakeOverRequest>
-                    for TakeOverSvc<T> {
-                        type Response = super::TakeOverReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TakeOverRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::take_over(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TakeOverSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetPortal" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPortalSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetPortalRequest>
-                    for GetPortalSvc<T> {
-                        type Response = super::GetPortalReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPortalRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_portal(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPortalSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ForwardIscsi" => {
-                    #[allow(non_camel_case_types)]
-                    struct ForwardIscsiSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::StreamingService<super::NbdBytes>
-                    for ForwardIscsiSvc<T> {
-                        type Response = super::NbdBytes;
-                        type ResponseStream = T::ForwardIscsiStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::forward_iscsi(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ForwardIscsiSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/DetachVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct DetachVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::DetachVolumeRequest>
-                    for DetachVolumeSvc<T> {
-                        type Response = super::DetachVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DetachVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::detach_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DetachVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/OpenNbd" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenNbdSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::StreamingService<super::NbdBytes>
-                    for OpenNbdSvc<T> {
-                        type Response = super::NbdBytes;
-                        type ResponseStream = T::OpenNbdStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::open_nbd(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenNbdSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RestoreVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::StreamingService<super::RestoreRequest>
-                    for RestoreVolumeSvc<T> {
-                        type Response = super::RestoreReply;
-                        type ResponseStream = T::RestoreVolumeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::RestoreRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::restore_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RewrapVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RewrapVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RewrapVolumeRequest>
-                    for RewrapVolumeSvc<T> {
-                        type Response = super::RewrapVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RewrapVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::rewrap_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RewrapVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetKeyStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetKeyStatusSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetKeyStatusRequest>
-                    for GetKeyStatusSvc<T> {
-                        type Response = super::KeyStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetKeyStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_key_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetKeyStatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CreateSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSnapshotSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateSnapshotRequest>
-                    for CreateSnapshotSvc<T> {
-                        type Response = super::Snapshot;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CreateSnapshotsTogether" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSnapshotsTogetherSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateSnapshotsTogetherRequest>
-                    for CreateSnapshotsTogetherSvc<T> {
-                        type Response = super::ListSnapshotsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::CreateSnapshotsTogetherRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_snapshots_together(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSnapshotsTogetherSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListSnapshots" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSnapshotsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListSnapshotsRequest>
-                    for ListSnapshotsSvc<T> {
-                        type Response = super::ListSnapshotsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSnapshotsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_snapshots(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSnapshotsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSnapshotSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetSnapshotRequest>
-                    for GetSnapshotSvc<T> {
-                        type Response = super::Snapshot;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/DeleteSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSnapshotSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::DeleteSnapshotRequest>
-                    for DeleteSnapshotSvc<T> {
-                        type Response = super::DeleteSnapshotReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::delete_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/BinVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct BinVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::DeleteVolumeRequest>
-                    for BinVolumeSvc<T> {
-                        type Response = super::DeleteVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::bin_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BinVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListBin" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListBinSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListBinRequest>
-                    for ListBinSvc<T> {
-                        type Response = super::BinEntries;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListBinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_bin(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListBinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/EmptyBin" => {
-                    #[allow(non_camel_case_types)]
-                    struct EmptyBinSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::BinEntries>
-                    for EmptyBinSvc<T> {
-                        type Response = super::BinEntries;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BinEntries>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::empty_bin(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EmptyBinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/Undelete" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndeleteSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::UndeleteRequest>
-                    for UndeleteSvc<T> {
-                        type Response = super::UndeleteReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndeleteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::undelete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndeleteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ProtectVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProtectVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ProtectVolumeRequest>
-                    for ProtectVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProtectVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::protect_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProtectVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListPoints" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPointsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetVolumeRequest>
-                    for ListPointsSvc<T> {
-                        type Response = super::ListPointsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_points(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPointsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CreatePoint" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreatePointSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreatePointRequest>
-                    for CreatePointSvc<T> {
-                        type Response = super::CreatePointReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreatePointRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_point(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreatePointSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/KeepPoint" => {
-                    #[allow(non_camel_case_types)]
-                    struct KeepPointSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateSnapshotRequest>
-                    for KeepPointSvc<T> {
-                        type Response = super::Snapshot;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::keep_point(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KeepPointSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/PlanRevert" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanRevertSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::PlanRevertRequest>
-                    for PlanRevertSvc<T> {
-                        type Response = super::RevertPlan;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanRevertRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::plan_revert(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanRevertSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RevertVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevertVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RevertVolumeRequest>
-                    for RevertVolumeSvc<T> {
-                        type Response = super::RevertProgress;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevertVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::revert_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevertVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetRevert" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRevertSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetSnapshotRequest>
-                    for GetRevertSvc<T> {
-                        type Response = super::RevertProgress;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_revert(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRevertSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CancelRevert" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelRevertSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CancelRevertRequest>
-                    for CancelRevertSvc<T> {
-                        type Response = super::CancelRevertReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CancelRevertRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::cancel_revert(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelRevertSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/DiffSnapshots" => {
-                    #[allow(non_camel_case_types)]
-                    struct DiffSnapshotsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::DiffSnapshotsRequest>
-                    for DiffSnapshotsSvc<T> {
-                        type Response = super::DiffSnapshotsReply;
-                        type ResponseStream = T::DiffSnapshotsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DiffSnapshotsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::diff_snapshots(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DiffSnapshotsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/HoldVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct HoldVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::HoldVolumeRequest>
-                    for HoldVolumeSvc<T> {
-                        type Response = super::HoldVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HoldVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::hold_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HoldVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/FreezeVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct FreezeVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::FreezeVolumeRequest>
-                    for FreezeVolumeSvc<T> {
-                        type Response = super::FreezeVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FreezeVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::freeze_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FreezeVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSnapshotSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportSnapshotRequest>
-                    for ReportSnapshotSvc<T> {
-                        type Response = super::ReportSnapshotReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportSnapshotRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportWhole" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportWholeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportWholeRequest>
-                    for ReportWholeSvc<T> {
-                        type Response = super::ReportWholeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportWholeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_whole(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportWholeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReplaceDisk" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplaceDiskSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReplaceDiskRequest>
-                    for ReplaceDiskSvc<T> {
-                        type Response = super::Replacement;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReplaceDiskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::replace_disk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplaceDiskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RemoveNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveNodeRequest>
-                    for RemoveNodeSvc<T> {
-                        type Response = super::RemoveNodeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RemoveDisk" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveDiskSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveDiskRequest>
-                    for RemoveDiskSvc<T> {
-                        type Response = super::DiskRemoval;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveDiskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_disk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveDiskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetReplacement" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetReplacementSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetReplacementRequest>
-                    for GetReplacementSvc<T> {
-                        type Response = super::Replacement;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetReplacementRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_replacement(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetReplacementSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetHealth" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetHealthSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetHealthRequest>
-                    for GetHealthSvc<T> {
-                        type Response = super::Health;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetHealthRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_health(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetHealthSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/DrainNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct DrainNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::DrainNodeRequest>
-                    for DrainNodeSvc<T> {
-                        type Response = super::Drain;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DrainNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::drain_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DrainNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReturnNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReturnNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReturnNodeRequest>
-                    for ReturnNodeSvc<T> {
-                        type Response = super::ReturnNodeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReturnNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::return_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReturnNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/LocateNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct LocateNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::LocateNodeRequest>
-                    for LocateNodeSvc<T> {
-                        type Response = super::LocateNodeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LocateNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::locate_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LocateNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SetRebuilds" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetRebuildsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SetRebuildsRequest>
-                    for SetRebuildsSvc<T> {
-                        type Response = super::RebuildSettings;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetRebuildsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::set_rebuilds(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetRebuildsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/MoveVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct MoveVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::MoveVolumeRequest>
-                    for MoveVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MoveVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::move_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MoveVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/UpdateVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UpdateVolumeRequest>
-                    for UpdateVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::update_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ExplainVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ExplainVolumeRequest>
-                    for ExplainVolumeSvc<T> {
-                        type Response = super::Explanation;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExplainVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::explain_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/WhatIf" => {
-                    #[allow(non_camel_case_types)]
-                    struct WhatIfSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::WhatIfRequest>
-                    for WhatIfSvc<T> {
-                        type Response = super::WhatIfReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WhatIfRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::what_if(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WhatIfSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SalvageVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct SalvageVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SalvageVolumeRequest>
-                    for SalvageVolumeSvc<T> {
-                        type Response = super::SalvageReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SalvageVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::salvage_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SalvageVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SalvageCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct SalvageClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SalvageClusterRequest>
-                    for SalvageClusterSvc<T> {
-                        type Response = super::SalvageReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SalvageClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::salvage_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SalvageClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetRemains" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRemainsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetRemainsRequest>
-                    for GetRemainsSvc<T> {
-                        type Response = super::GetRemainsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRemainsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_remains(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRemainsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SalvageReplica" => {
-                    #[allow(non_camel_case_types)]
-                    struct SalvageReplicaSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SalvageReplicaRequest>
-                    for SalvageReplicaSvc<T> {
-                        type Response = super::SalvageReplicaReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SalvageReplicaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::salvage_replica(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SalvageReplicaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetActivity" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetActivitySvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetActivityRequest>
-                    for GetActivitySvc<T> {
-                        type Response = super::Activity;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetActivityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_activity(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetActivitySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListChanges" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListChangesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListChangesRequest>
-                    for ListChangesSvc<T> {
-                        type Response = super::ListChangesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListChangesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_changes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListChangesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportSilence" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSilenceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportSilenceRequest>
-                    for ReportSilenceSvc<T> {
-                        type Response = super::ReportSilenceReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportSilenceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_silence(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSilenceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/Ping" => {
-                    #[allow(non_camel_case_types)]
-                    struct PingSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::PingRequest>
-                    for PingSvc<T> {
-                        type Response = super::PingReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PingRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::ping(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PingSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListDevices" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListDevicesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListDevicesRequest>
-                    for ListDevicesSvc<T> {
-                        type Response = super::ListDevicesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListDevicesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_devices(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListDevicesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/AddDisk" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddDiskSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::AddDiskRequest>
-                    for AddDiskSvc<T> {
-                        type Response = super::Disk;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddDiskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::add_disk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddDiskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListPools" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPoolsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListPoolsRequest>
-                    for ListPoolsSvc<T> {
-                        type Response = super::ListPoolsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListPoolsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_pools(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPoolsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ScrubDisk" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScrubDiskSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ScrubDiskRequest>
-                    for ScrubDiskSvc<T> {
-                        type Response = super::Scrub;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScrubDiskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::scrub_disk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScrubDiskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RepairVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RepairVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RepairVolumeRequest>
-                    for RepairVolumeSvc<T> {
-                        type Response = super::RepairVolumeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RepairVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::repair_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RepairVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetLostBlocks" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetLostBlocksSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetLostBlocksRequest>
-                    for GetLostBlocksSvc<T> {
-                        type Response = super::GetLostBlocksReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetLostBlocksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_lost_blocks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetLostBlocksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/MarkLost" => {
-                    #[allow(non_camel_case_types)]
-                    struct MarkLostSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::MarkLostRequest>
-                    for MarkLostSvc<T> {
-                        type Response = super::MarkLostReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MarkLostRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::mark_lost(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MarkLostSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/OfferDonor" => {
-                    #[allow(non_camel_case_types)]
-                    struct OfferDonorSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::OfferDonorRequest>
-                    for OfferDonorSvc<T> {
-                        type Response = super::OfferDonorReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OfferDonorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::offer_donor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OfferDonorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/CreateJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateJoinTokenSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateJoinTokenRequest>
-                    for CreateJoinTokenSvc<T> {
-                        type Response = super::JoinToken;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListLocalReplicas" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListLocalReplicasSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListLocalReplicasRequest>
-                    for ListLocalReplicasSvc<T> {
-                        type Response = super::ListLocalReplicasReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListLocalReplicasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_local_replicas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListLocalReplicasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportReplica" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportReplicaSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportReplicaRequest>
-                    for ReportReplicaSvc<T> {
-                        type Response = super::ReportReplicaReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportReplicaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_replica(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportReplicaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/AdvanceSwap" => {
-                    #[allow(non_camel_case_types)]
-                    struct AdvanceSwapSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AdvanceSwapRequest>
-                    for AdvanceSwapSvc<T> {
-                        type Response = super::AdvanceSwapReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AdvanceSwapRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::advance_swap(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AdvanceSwapSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/OpenDisk" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenDiskSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::OpenDiskRequest>
-                    for OpenDiskSvc<T> {
-                        type Response = super::OpenDiskReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OpenDiskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::open_disk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenDiskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/RegisterNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RegisterNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RegisterNodeRequest>
-                    for RegisterNodeSvc<T> {
-                        type Response = super::RegisterNodeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RegisterNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::register_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RegisterNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SetTerms" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetTermsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::SetTermsRequest>
-                    for SetTermsSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetTermsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::set_terms(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetTermsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SetQuota" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetQuotaSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::SetQuotaRequest>
-                    for SetQuotaSvc<T> {
-                        type Response = super::SetQuotaReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetQuotaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::set_quota(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetQuotaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ListTenants" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTenantsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListTenantsRequest>
-                    for ListTenantsSvc<T> {
-                        type Response = super::ListTenantsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTenantsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_tenants(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTenantsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportBackups" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportBackupsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportBackupsRequest>
-                    for ReportBackupsSvc<T> {
-                        type Response = super::ReportBackupsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportBackupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_backups(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportBackupsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/LeaveCopy" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveCopySvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::LeaveCopyRequest>
-                    for LeaveCopySvc<T> {
-                        type Response = super::LeaveCopyReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaveCopyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::leave_copy(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveCopySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/AdmitReverts" => {
-                    #[allow(non_camel_case_types)]
-                    struct AdmitRevertsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AdmitRevertsRequest>
-                    for AdmitRevertsSvc<T> {
-                        type Response = super::AdmitRevertsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AdmitRevertsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::admit_reverts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AdmitRevertsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/UndeleteVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndeleteVolumesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UndeleteVolumesRequest>
-                    for UndeleteVolumesSvc<T> {
-                        type Response = super::UndeleteReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndeleteVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::undelete_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndeleteVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/ReportProblems" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportProblemsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReportProblemsRequest>
-                    for ReportProblemsSvc<T> {
-                        type Response = super::ReportProblemsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportProblemsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::report_problems(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportProblemsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUsageSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetUsageRequest>
-                    for GetUsageSvc<T> {
-                        type Response = super::UsageReport;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUsageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/GetTraffic" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetTrafficSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetTrafficRequest>
-                    for GetTrafficSvc<T> {
-                        type Response = super::Traffic;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetTrafficRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_traffic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetTrafficSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/PlanSleep" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanSleepSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::PlanSleepRequest>
-                    for PlanSleepSvc<T> {
-                        type Response = super::SleepPlan;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanSleepRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::plan_sleep(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanSleepSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/SleepVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct SleepVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::SleepVolumeRequest>
-                    for SleepVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SleepVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::sleep_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SleepVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/cairn.control.v1.Control/WakeVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct WakeVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetVolumeRequest>
-                    for WakeVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::wake_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WakeVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for ControlServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+            Self(Arc::clone(&self.0), self.1)
+        }
+    }
+    impl<T> tonic::server::NamedService for ControlServer<T> {
+        const NAME: &'static str = "cairn.control.v1.Control";
+    }
+    impl<T: Control> tonic::codegen::Service<http::Request<Body>> for ControlServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, call: http::Request<Body>) -> Answer {
+            let Self(service, limits) = self.clone();
+            match call.uri().path() {
+                "/cairn.control.v1.Control/WatchCatalogue" => {
+                    limits
+                        .server_streaming(
+                            call,
+                            service,
+                            |service, request| service.watch_catalogue(request),
+                        )
+                }
+                "/cairn.control.v1.Control/ForwardIscsi" => {
+                    limits
+                        .streaming(
+                            call,
+                            service,
+                            |service, request| service.forward_iscsi(request),
+                        )
+                }
+                "/cairn.control.v1.Control/OpenNbd" => {
+                    limits
+                        .streaming(
+                            call,
+                            service,
+                            |service, request| service.open_nbd(request),
+                        )
+                }
+                "/cairn.control.v1.Control/RestoreVolume" => {
+                    limits
+                        .streaming(
+                            call,
+                            service,
+                            |service, request| service.restore_volume(request),
+                        )
+                }
+                "/cairn.control.v1.Control/DiffSnapshots" => {
+                    limits
+                        .server_streaming(
+                            call,
+                            service,
+                            |service, request| service.diff_snapshots(request),
+                        )
+                }
+                _ => unary(limits, call, service),
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "cairn.control.v1.Control";
-    impl<T> tonic::server::NamedService for ControlServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+    fn unary(
+        limits: Limits,
+        call: http::Request<Body>,
+        service: Arc<dyn Control>,
+    ) -> Answer {
+        match call.uri().path() {
+            "/cairn.control.v1.Control/GetNode" => {
+                limits.unary(call, service, |service, request| service.get_node(request))
+            }
+            "/cairn.control.v1.Control/InitCluster" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.init_cluster(request),
+                    )
+            }
+            "/cairn.control.v1.Control/JoinCluster" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.join_cluster(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetCluster" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_cluster(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetCatalogue" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_catalogue(request),
+                    )
+            }
+            "/cairn.control.v1.Control/CreateVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.create_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ListVolumes" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_volumes(request),
+                    )
+            }
+            "/cairn.control.v1.Control/WatchVolumes" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.watch_volumes(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetVolume" => {
+                limits
+                    .unary(call, service, |service, request| service.get_volume(request))
+            }
+            "/cairn.control.v1.Control/DeleteVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.delete_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ResizeVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.resize_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/LimitVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.limit_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/SetReplicas" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.set_replicas(request),
+                    )
+            }
+            "/cairn.control.v1.Control/AttachVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.attach_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ShareVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.share_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/FenceMount" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.fence_mount(request),
+                    )
+            }
+            "/cairn.control.v1.Control/AdmitMount" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.admit_mount(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ExportVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.export_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/TakeOver" => {
+                limits
+                    .unary(call, service, |service, request| service.take_over(request))
+            }
+            "/cairn.control.v1.Control/GetPortal" => {
+                limits
+                    .unary(call, service, |service, request| service.get_portal(request))
+            }
+            "/cairn.control.v1.Control/DetachVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.detach_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RewrapVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.rewrap_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetKeyStatus" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_key_status(request),
+                    )
+            }
+            "/cairn.control.v1.Control/CreateSnapshot" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.create_snapshot(request),
+                    )
+            }
+            "/cairn.control.v1.Control/CreateSnapshotsTogether" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.create_snapshots_together(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ListSnapshots" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_snapshots(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetSnapshot" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_snapshot(request),
+                    )
+            }
+            "/cairn.control.v1.Control/DeleteSnapshot" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.delete_snapshot(request),
+                    )
+            }
+            "/cairn.control.v1.Control/BinVolume" => {
+                limits
+                    .unary(call, service, |service, request| service.bin_volume(request))
+            }
+            "/cairn.control.v1.Control/ListBin" => {
+                limits.unary(call, service, |service, request| service.list_bin(request))
+            }
+            "/cairn.control.v1.Control/EmptyBin" => {
+                limits
+                    .unary(call, service, |service, request| service.empty_bin(request))
+            }
+            "/cairn.control.v1.Control/Undelete" => {
+                limits.unary(call, service, |service, request| service.undelete(request))
+            }
+            "/cairn.control.v1.Control/ProtectVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.protect_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ListPoints" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_points(request),
+                    )
+            }
+            "/cairn.control.v1.Control/CreatePoint" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.create_point(request),
+                    )
+            }
+            "/cairn.control.v1.Control/KeepPoint" => {
+                limits
+                    .unary(call, service, |service, request| service.keep_point(request))
+            }
+            "/cairn.control.v1.Control/PlanRevert" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.plan_revert(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RevertVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.revert_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetRevert" => {
+                limits
+                    .unary(call, service, |service, request| service.get_revert(request))
+            }
+            "/cairn.control.v1.Control/CancelRevert" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.cancel_revert(request),
+                    )
+            }
+            "/cairn.control.v1.Control/HoldVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.hold_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/FreezeVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.freeze_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportSnapshot" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_snapshot(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportWhole" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_whole(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReplaceDisk" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.replace_disk(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RemoveNode" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.remove_node(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RemoveDisk" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.remove_disk(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetReplacement" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_replacement(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetHealth" => {
+                limits
+                    .unary(call, service, |service, request| service.get_health(request))
+            }
+            "/cairn.control.v1.Control/DrainNode" => {
+                limits
+                    .unary(call, service, |service, request| service.drain_node(request))
+            }
+            "/cairn.control.v1.Control/ReturnNode" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.return_node(request),
+                    )
+            }
+            "/cairn.control.v1.Control/LocateNode" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.locate_node(request),
+                    )
+            }
+            "/cairn.control.v1.Control/SetRebuilds" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.set_rebuilds(request),
+                    )
+            }
+            "/cairn.control.v1.Control/MoveVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.move_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/UpdateVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.update_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ExplainVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.explain_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/WhatIf" => {
+                limits.unary(call, service, |service, request| service.what_if(request))
+            }
+            "/cairn.control.v1.Control/SalvageVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.salvage_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/SalvageCluster" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.salvage_cluster(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetRemains" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_remains(request),
+                    )
+            }
+            "/cairn.control.v1.Control/SalvageReplica" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.salvage_replica(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetActivity" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_activity(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ListChanges" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_changes(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportSilence" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_silence(request),
+                    )
+            }
+            "/cairn.control.v1.Control/Ping" => {
+                limits.unary(call, service, |service, request| service.ping(request))
+            }
+            "/cairn.control.v1.Control/ListDevices" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_devices(request),
+                    )
+            }
+            "/cairn.control.v1.Control/AddDisk" => {
+                limits.unary(call, service, |service, request| service.add_disk(request))
+            }
+            "/cairn.control.v1.Control/ListPools" => {
+                limits
+                    .unary(call, service, |service, request| service.list_pools(request))
+            }
+            "/cairn.control.v1.Control/ScrubDisk" => {
+                limits
+                    .unary(call, service, |service, request| service.scrub_disk(request))
+            }
+            "/cairn.control.v1.Control/RepairVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.repair_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetLostBlocks" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_lost_blocks(request),
+                    )
+            }
+            "/cairn.control.v1.Control/MarkLost" => {
+                limits
+                    .unary(call, service, |service, request| service.mark_lost(request))
+            }
+            "/cairn.control.v1.Control/OfferDonor" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.offer_donor(request),
+                    )
+            }
+            "/cairn.control.v1.Control/CreateJoinToken" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.create_join_token(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ListLocalReplicas" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_local_replicas(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportReplica" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_replica(request),
+                    )
+            }
+            "/cairn.control.v1.Control/AdvanceSwap" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.advance_swap(request),
+                    )
+            }
+            "/cairn.control.v1.Control/OpenDisk" => {
+                limits
+                    .unary(call, service, |service, request| service.open_disk(request))
+            }
+            "/cairn.control.v1.Control/RegisterNode" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.register_node(request),
+                    )
+            }
+            "/cairn.control.v1.Control/SetTerms" => {
+                limits
+                    .unary(call, service, |service, request| service.set_terms(request))
+            }
+            "/cairn.control.v1.Control/SetQuota" => {
+                limits
+                    .unary(call, service, |service, request| service.set_quota(request))
+            }
+            "/cairn.control.v1.Control/ListTenants" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.list_tenants(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportBackups" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_backups(request),
+                    )
+            }
+            "/cairn.control.v1.Control/LeaveCopy" => {
+                limits
+                    .unary(call, service, |service, request| service.leave_copy(request))
+            }
+            "/cairn.control.v1.Control/AdmitReverts" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.admit_reverts(request),
+                    )
+            }
+            "/cairn.control.v1.Control/UndeleteVolumes" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.undelete_volumes(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportProblems" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_problems(request),
+                    )
+            }
+            "/cairn.control.v1.Control/GetUsage" => {
+                limits
+                    .unary(call, service, |service, request| service.get_usage(request))
+            }
+            "/cairn.control.v1.Control/GetTraffic" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.get_traffic(request),
+                    )
+            }
+            "/cairn.control.v1.Control/PlanSleep" => {
+                limits
+                    .unary(call, service, |service, request| service.plan_sleep(request))
+            }
+            "/cairn.control.v1.Control/SleepVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.sleep_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/WakeVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.wake_volume(request),
+                    )
+            }
+            _ => Limits::unimplemented(),
+        }
     }
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
 use cairn_tls::Connector;
-use tonic::service::interceptor::InterceptedService;
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
 
 /// How long a dial may take: peers are near.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,7 +19,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// A client whose calls are a part of the one that is being answered.
-pub type Client = ControlClient<InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>>;
+pub type Client = ControlClient;
 
 /// The connections.
 #[derive(Debug)]
@@ -60,10 +59,8 @@ impl Channels {
                 channel
             }
         };
-        Ok(
-            ControlClient::with_interceptor(channel, cairn_telemetry::asking as fn(_) -> _)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
+        Ok(ControlClient::with_interceptor(channel, cairn_telemetry::asking)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 }

@@ -17,7 +17,6 @@ use cairn_api::ids::{ClusterId, GroupId, NodeId};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::Code;
-use tonic::transport::Channel;
 
 use crate::config::{Config, Overrides};
 use crate::daemon::{self, DaemonError};
@@ -187,7 +186,7 @@ impl Bench {
         running.task.await.unwrap().unwrap();
     }
 
-    pub(super) fn client(&self, number: usize) -> ControlClient<Channel> {
+    pub(super) fn client(&self, number: usize) -> ControlClient {
         let address = format!("http://127.0.0.1:{}", self.port(number));
         ControlClient::new(tonic::transport::Endpoint::from_shared(address).unwrap().connect_lazy())
     }

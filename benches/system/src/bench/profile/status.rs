@@ -10,7 +10,7 @@ use cairn_api::control::control_client::ControlClient;
 use cairn_api::control::{ListLocalReplicasRequest, ListVolumesRequest, LocalReplica, ReplicaStatus, Volume};
 use cairn_tests::Engine;
 use tokio::runtime::{Builder, Runtime};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::network::CLIENT;
 
@@ -27,7 +27,7 @@ const META_GROUP: u64 = 1;
 type Replicas = BTreeMap<u64, ReplicaStatus>;
 
 pub(super) struct Status {
-    clients: Vec<ControlClient<Channel>>,
+    clients: Vec<ControlClient>,
     runtime: Runtime,
 }
 
@@ -35,7 +35,7 @@ impl Status {
     pub(super) fn new(engines: &[Engine]) -> Result<Self> {
         // Its thread closes connections between calls, which an engine that stops waits for.
         let runtime: Runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let mut clients: Vec<ControlClient<Channel>> = Vec::new();
+        let mut clients: Vec<ControlClient> = Vec::new();
         for engine in engines {
             let socket: PathBuf = engine
                 .config
@@ -53,7 +53,7 @@ impl Status {
             volume_id,
             ..Default::default()
         };
-        let mut client: ControlClient<Channel> = self.clients[node].clone();
+        let mut client: ControlClient = self.clients[node].clone();
         let all: Vec<LocalReplica> = self
             .runtime
             .block_on(client.list_local_replicas(request))?
@@ -123,7 +123,7 @@ impl Status {
     }
 
     fn is_reported_healthy(&self) -> bool {
-        let mut client: ControlClient<Channel> = self.clients[CLIENT].clone();
+        let mut client: ControlClient = self.clients[CLIENT].clone();
         let is_healthy = |volume: &Volume| volume.health == "healthy" && volume.joining.is_empty();
         self.runtime
             .block_on(client.list_volumes(ListVolumesRequest::default()))
