@@ -99,7 +99,8 @@ impl Release {
         command
             .current_dir(self.source())
             .env("CARGO_TARGET_DIR", self.target())
-            .env("CARGO_INCREMENTAL", "0");
+            .env("CARGO_INCREMENTAL", "0")
+            .env_remove("CARGO_PROFILE_DEV_OPT_LEVEL");
         command
     }
 }
