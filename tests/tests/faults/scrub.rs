@@ -62,6 +62,24 @@ fn scrub(cluster: &Cluster, engine: usize) -> Result<u64> {
     last["damaged"].as_u64().context("no count of damage")
 }
 
+/// The metrics show two scrubs, and so many damaged and repaired blocks.
+fn is_counted(cluster: &Cluster, engine: usize, expected: u64) -> Result<()> {
+    let config = &cluster.engines[engine].config;
+    let page = Page::fetch(config.at(config.metrics))?;
+    for (name, least) in [
+        ("cairn_blocks_damaged_total", expected),
+        ("cairn_blocks_repaired_total", expected),
+        ("cairn_scrubs_total", 2),
+    ] {
+        let counted = page.sum(name).with_context(|| format!("there is no {name}"))?;
+        ensure!(
+            counted >= least as f64,
+            "{name} of engine {engine} is {counted}, at least {least}"
+        );
+    }
+    Ok(())
+}
+
 #[test]
 fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
@@ -109,19 +127,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
                 again == 0,
                 "engine {engine}: {again} blocks are damaged after their repair"
             );
-            let config = &cluster.engines[engine].config;
-            let page = Page::fetch(config.at(config.metrics))?;
-            for (name, least) in [
-                ("cairn_blocks_damaged_total", expected),
-                ("cairn_blocks_repaired_total", expected),
-                ("cairn_scrubs_total", 2),
-            ] {
-                let counted = page.sum(name).with_context(|| format!("there is no {name}"))?;
-                ensure!(
-                    counted >= least as f64,
-                    "{name} of engine {engine} is {counted}, at least {least}"
-                );
-            }
+            is_counted(cluster, engine, expected)?;
         }
         scene::progresses(&load)?;
         let outcome = scene::stop_clean(load)?;
