@@ -48,7 +48,9 @@ pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
     let sector = |window: &[u8]| {
         let stamp = stamp_of(window)?;
         let rises = word(window, 1).wrapping_add(1) == word(window, 2);
-        (rises && is_wanted(stamp)).then_some(stamp)
+        // The later words of a sector all rise, and may have the mark by chance.
+        let is_first: bool = word(window, 0).wrapping_add(1) != word(window, 1);
+        (rises && is_first && is_wanted(stamp)).then_some(stamp)
     };
     FINDER
         .find_iter(bytes.get(MARK_AT..)?)
@@ -74,6 +76,12 @@ pub fn check(bytes: &[u8], place: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn later_words_that_have_the_mark_are_no_start() {
+        let bytes: Vec<u8> = (7..20).flat_map(|word: u64| (MARK | word).to_le_bytes()).collect();
+        assert_eq!(find(&bytes, &|_| true), None);
+    }
 
     #[test]
     fn the_start_of_a_sector_is_found_at_any_offset() {
