@@ -99,13 +99,13 @@ spec:
                   nullable: true
                   type: string
                 replicas:
-                  description: "The replica count: 1, 3 or 5."
+                  description: "The replica count: 1, 2, 3 or 5."
                   minimum: 0.0
                   nullable: true
                   type: integer
                   x-kubernetes-validations:
-                    - message: replicas must be 1, 3 or 5
-                      rule: self in [1, 3, 5]
+                    - message: replicas must be 1, 2, 3 or 5
+                      rule: self in [1, 2, 3, 5]
               type: object
             status:
               description: The observed state.
@@ -224,7 +224,7 @@ spec:
                         type: string
                       state:
                         default: ""
-                        description: "The replica's state: \"voting\", \"catching up\", \"joining\", \"leaving\", \"damaged\" (corrupt) or \"silent\" (unreachable)."
+                        description: "The replica's state: \"voting\", \"witness\" (votes, and stores only what a replica lacks), \"catching up\", \"joining\", \"leaving\", \"damaged\" (corrupt) or \"silent\" (unreachable)."
                         type: string
                     type: object
                   type: array

@@ -95,11 +95,7 @@ impl Instant {
     }
 
     fn open(&mut self, group: GroupId, device: DeviceId) {
-        let member = |number: u8| Member {
-            replica: ReplicaId(u64::from(number) + 1),
-            node: node_id(number),
-            disk: disk_id(number),
-        };
+        let member = |number: u8| Member::data(ReplicaId(u64::from(number) + 1), node_id(number), disk_id(number));
         let spec = GroupSpec {
             base: None,
             group,

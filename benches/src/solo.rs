@@ -459,11 +459,7 @@ impl<D: Disk> Solo<D> {
 }
 
 fn spec_of(group: GroupId, size_blocks: u64) -> GroupSpec {
-    let member = Member {
-        replica: ReplicaId(1),
-        node: NODE,
-        disk: DISK,
-    };
+    let member = Member::data(ReplicaId(1), NODE, DISK);
     GroupSpec {
         base: None,
         group,

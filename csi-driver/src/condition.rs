@@ -40,6 +40,11 @@ fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
 fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
     let (status, reason, message) = match Health::parse(&volume.health) {
         Some(Health::Healthy | Health::Creating | Health::Deleting) => return None,
+        Some(Health::Unavailable) if volume.witness_full => (
+            VolumeHealthErrorType::Inaccessible,
+            "WitnessFull",
+            "a replica is missing and its witness is full: writes wait",
+        ),
         Some(Health::Unavailable) => (
             VolumeHealthErrorType::Inaccessible,
             "NoMajority",

@@ -48,7 +48,7 @@ pub(crate) fn nodes(requirement: Option<&TopologyRequirement>) -> Vec<String> {
 
 /// The nodes that have the volume's data.
 pub(crate) fn with_data(volume: &Volume) -> impl Iterator<Item = &String> {
-    volume.replicas.iter().map(|replica| &replica.node)
+    volume.data_replicas().map(|replica| &replica.node)
 }
 
 /// Keeps the zones that a class's `allowedTopologies` names, sorted. Without those, the provisioner lists nodes, which promises nothing.

@@ -17,6 +17,16 @@ groups:
         for: "0m"
         labels: {"severity":"critical"}
         annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook BlocksLost` says what to do.","summary":"A volume or its snapshots have lost blocks: they are corrupt, and no reachable replica has an intact copy."}
+      - alert: "CairnWitnessFull"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_witness_full == 1"
+        for: "0m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook WitnessFull` says what to do.","summary":"Writes wait: one of a volume's two replicas is missing, and its witness is full."}
+      - alert: "CairnOneCopy"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_one_copy == 1"
+        for: "0m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook OneCopy` says what to do.","summary":"A volume with two replicas goes on with one: losing that disk would lose acknowledged writes."}
       - alert: "CairnDiskFailed"
         expr: "cairn_disk_up == 0"
         for: "5m"
@@ -57,6 +67,11 @@ groups:
         for: "5m"
         labels: {"severity":"warning"}
         annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook VolumesDegraded` says what to do.","summary":"Volumes are degraded: they are available, but have fewer healthy replicas than they should."}
+      - alert: "CairnWitnessFilling"
+        expr: "cairn_disk_witness_bytes > cairn_disk_free_bytes"
+        for: "0m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook WitnessFilling` says what to do.","summary":"The witnesses on a disk have used half of their space for writes that missing replicas lack."}
       - alert: "CairnBlocksDamaged"
         expr: "increase(cairn_disk_blocks_damaged_total[1d]) > 0"
         for: "0m"

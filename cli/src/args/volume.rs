@@ -325,7 +325,7 @@ pub struct VolumeRepairArgs {
 pub struct ReplicasArgs {
     /// The volume
     pub name: String,
-    /// The number of replicas: 1, 3 or 5
+    /// The number of replicas: 1, 2, 3 or 5
     #[arg(long, value_parser = Replicas::parse)]
     pub count: u32,
     /// Return as soon as the cluster has accepted the count

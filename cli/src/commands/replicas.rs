@@ -45,13 +45,14 @@ async fn wait_until_reached(context: &Context, volume: control::Volume) -> Resul
 
 fn missing(volume: &control::Volume) -> Option<String> {
     let (coming, going) = (volume.joining.len(), volume.departing_replica_ids.len());
+    let (count, wanted): (usize, usize) = (volume.data_replicas().count(), volume.replicas_wanted as usize);
     match (coming, going) {
-        (0, 0) if [0, volume.replicas.len()].contains(&(volume.replicas_wanted as usize)) => None,
-        (0, 0) => Some(format!(
-            "it has {} of {} replicas",
-            volume.replicas.len(),
-            volume.replicas_wanted
-        )),
+        (0, 0) if ![0, count].contains(&wanted) => Some(format!("it has {count} of {wanted} replicas")),
+        (0, 0) => match (wanted, volume.witness()) {
+            (2, None) => Some("it has no witness yet".to_owned()),
+            (2, Some(_)) | (_, None) => None,
+            (_, Some(_)) => Some("its witness is still to be removed".to_owned()),
+        },
         (0, going) => Some(format!(
             "{going} of {} replicas are still to be removed",
             volume.replicas.len()

@@ -55,7 +55,7 @@ const ALL: [Action; 11] = [
         inputs: &[
             NEW,
             SIZE,
-            input("replicas", "Replicas", "1, 3 or 5", "3"),
+            input("replicas", "Replicas", "1, 2, 3 or 5", "3"),
             input("pool", "Pool", "of disks", "default"),
         ],
         destroys: None,

@@ -56,7 +56,7 @@ impl ExportListView {
                 node: node.name.clone(),
                 reachable: node.reachable,
                 leader: !volume.leader.is_empty() && node.name == volume.leader,
-                replica: volume.replicas.iter().any(|replica| replica.node_id == node.node_id),
+                replica: volume.data_replicas().any(|replica| replica.node_id == node.node_id),
                 uri: node.nbd_address.as_ref().map(|address| {
                     let is_encrypted = node.nbd_tls.as_deref() == Some("required");
                     let scheme = if is_encrypted { ENCRYPTED } else { "nbd://" };

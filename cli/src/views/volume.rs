@@ -44,6 +44,12 @@ pub struct VolumeView {
     /// Its lost blocks, as its leader lists them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostView>,
+    /// Writes wait, because one of its two replicas is missing and the witness is full.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness_full: bool,
+    /// It goes on without its second replica, and new writes have one copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub one_copy: bool,
     /// The node whose replica leads, if one is known.
     pub leader: Option<String>,
     /// The node that writes, if one does.
@@ -81,7 +87,7 @@ pub struct VolumeView {
     pub snapshot_bytes: Option<u64>,
     /// How many snapshots it has.
     pub snapshots: Option<u64>,
-    /// Its replicas.
+    /// Its replicas, and its witness if it has one.
     pub replicas: Vec<ReplicaView>,
     /// Replicas that are about to take the place of others.
     pub joining: Vec<ReplicaView>,
@@ -208,6 +214,9 @@ pub struct ReplicaView {
     pub node: String,
     /// The disk.
     pub disk_id: String,
+    /// It is the witness of two replicas, and stores only what one of them lacks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// Whether its engine has made it.
     pub created: bool,
     /// Whether its engine told its state.
@@ -244,6 +253,16 @@ pub struct CatchUpView {
     pub percent: u64,
 }
 
+/// A newcomer may lead before the catalogue has heard that it took its place. A witness that leads does not know what the volume stores.
+fn leader_of(volume: &control::Volume) -> Option<&control::ReplicaStatus> {
+    let replicas = volume.replicas.iter().chain(&volume.joining);
+    replicas
+        .filter(|replica| !replica.witness)
+        .filter_map(|replica| replica.status.as_ref())
+        .filter(|status| status.role == MemberRole::Leader)
+        .max_by_key(|status| status.term)
+}
+
 fn fences_at(volume: &control::Volume, stage: control::FenceStage) -> Vec<String> {
     let fences = volume.mount_fences.iter().filter(|fence| fence.stage() == stage);
     fences.map(|fence| fence.node.clone()).collect()
@@ -252,14 +271,7 @@ fn fences_at(volume: &control::Volume, stage: control::FenceStage) -> Vec<String
 impl VolumeView {
     /// From the API's answer; `names` gives nodes their names.
     pub fn new(volume: &control::Volume, names: &NodeNames) -> Self {
-        // A newcomer may lead before the catalogue has heard that it took its place.
-        let leader = volume
-            .replicas
-            .iter()
-            .chain(&volume.joining)
-            .filter_map(|replica| replica.status.as_ref())
-            .filter(|status| status.role == MemberRole::Leader)
-            .max_by_key(|status| status.term);
+        let leader: Option<&control::ReplicaStatus> = leader_of(volume);
         let state = match volume.state() {
             control::VolumeState::Unspecified => "unknown",
             control::VolumeState::Creating => "creating",
@@ -276,6 +288,8 @@ impl VolumeView {
             state: state.to_owned(),
             health: volume.health.clone(),
             lost: volume.lost.as_ref().map(LostView::new),
+            witness_full: volume.witness_full,
+            one_copy: volume.one_copy,
             leader: non_empty(&volume.leader),
             attached_to: non_empty(&volume.attached_to),
             bin_s: volume.bin_s,
@@ -322,6 +336,11 @@ impl VolumeView {
         }
     }
 
+    /// Its replicas that have its data: all but a witness.
+    pub(crate) fn data_replicas(&self) -> impl Iterator<Item = &ReplicaView> {
+        self.replicas.iter().filter(|replica| !replica.witness)
+    }
+
     /// What people know it by.
     pub(crate) fn title(&self) -> &str {
         self.claim.as_deref().unwrap_or(&self.name)
@@ -334,6 +353,17 @@ impl VolumeView {
             self.claim.as_deref(),
             self.labels.contains_key(labels::ORPHANED),
         )
+    }
+
+    fn health_in_words(&self) -> String {
+        match (self.witness_full, self.one_copy) {
+            (true, _) => format!(
+                "{}: a replica is missing and the witness is full, so writes wait",
+                self.health
+            ),
+            (_, true) => format!("{}: new writes have only one copy", self.health),
+            _ => self.health.clone(),
+        }
     }
 
     /// Its size, and how much of it is not there yet.
@@ -351,7 +381,7 @@ impl VolumeView {
         vec![
             self.name.clone(),
             ByteSize(self.size_bytes).to_string(),
-            self.replicas.len().to_string(),
+            self.data_replicas().count().to_string(),
             self.state.clone(),
             self.health.clone(),
             or_nothing(self.leader.as_deref()),
@@ -368,6 +398,7 @@ impl ReplicaView {
             replica_id: replica.replica_id,
             node: names.get(&replica.node_id).unwrap_or(&replica.node_id).clone(),
             disk_id: replica.disk_id.clone(),
+            witness: replica.witness,
             created: replica.created,
             answering: status.is_some(),
             role: status.and_then(|status| non_empty(&status.role)),
@@ -405,11 +436,13 @@ impl ReplicaView {
         }
     }
 
-    /// Its role in the Raft group. The API's field also carries two states.
+    /// Its role in the Raft group, or that it is the witness. The API's field also carries two states.
     pub(crate) fn raft_role(&self) -> Option<&str> {
         self.role
             .as_deref()
             .filter(|role| !MemberRole::parse(role).is_some_and(MemberRole::is_defunct))
+            .filter(|_| !self.witness)
+            .or(self.witness.then_some("witness"))
     }
 
     /// What keeps it behind, and what helps.
@@ -459,7 +492,7 @@ impl View for VolumeView {
             ("Snapshots", snapshots),
             ("Limits", self.limits.sentence()),
             ("State", self.state.clone()),
-            ("Health", self.health.clone()),
+            ("Health", self.health_in_words()),
             ("Leader", or_nothing(self.leader.as_deref())),
             (
                 "Attached to",

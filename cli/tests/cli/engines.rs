@@ -82,6 +82,7 @@ pub(crate) fn volume(name: &str, size_bytes: u64, replicas: u32) -> Volume {
         node_id: format!("node-{node}"),
         disk_id: format!("disk-{node}"),
         created: true,
+        witness: false,
         status: Some(ReplicaStatus {
             role: if number == 1 { "leader" } else { "follower" }.to_owned(),
             term: 3,

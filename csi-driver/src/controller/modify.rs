@@ -31,7 +31,8 @@ impl ControllerService {
         )
         .await?;
         if let Some(pool) = changed.pool.as_ref().filter(|pool| **pool != there.pool) {
-            let is_fewer = |count: &u32| usize::try_from(*count).is_ok_and(|count| count < there.replicas.len());
+            let is_fewer =
+                |count: &u32| usize::try_from(*count).is_ok_and(|count| count < there.data_replicas().count());
             match (self.move_to(&there, pool).await, changed.replicas.filter(is_fewer)) {
                 // The pool may have the nodes, the space or the quota only for the smaller number.
                 (Err(status), Some(fewer))
@@ -41,7 +42,7 @@ impl ControllerService {
                     count(fewer).await?;
                     if let Err(refusal) = self.move_to(&there, pool).await {
                         // Its zones or its quota allow not even that, and the user may withdraw the class.
-                        return count(there.replicas_wanted | 1).await.and(Err(refusal));
+                        return count(there.replica_count()).await.and(Err(refusal));
                     }
                 }
                 (moved, _) => moved?,

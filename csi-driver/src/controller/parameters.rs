@@ -332,7 +332,7 @@ mod tests {
                 "does not exist: valid parameters are pool, replicas, spread",
             ),
             ("tenant", "other", "does not exist"),
-            ("replicas", "2", "parameter replicas is '2': a volume has 1, 3 or 5"),
+            ("replicas", "4", "parameter replicas is '4': a volume has 1, 2, 3 or 5"),
             ("encrypted", "maybe", "write true or false"),
             ("iops", "fast", "not a valid number of IOPS"),
             ("iops", "1", "the IOPS limit must be 10 to"),

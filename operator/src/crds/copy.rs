@@ -66,7 +66,7 @@ pub(crate) struct VolumeCopySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = "^[a-z0-9][-.a-z0-9]*$"))]
     pub(crate) pool: Option<String>,
-    /// Their replica count: 1, 3 or 5. The default is the primary's.
+    /// Their replica count: 1, 2, 3 or 5. The default is the primary's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 5))]
     pub(crate) replicas: Option<u32>,

@@ -35,9 +35,9 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, kube(cel))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeSpec {
-    /// The replica count: 1, 3 or 5.
+    /// The replica count: 1, 2, 3 or 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self in [1, 3, 5]").message("replicas must be 1, 3 or 5"))]
+    #[x_kube(validation = Rule::new("self in [1, 2, 3, 5]").message("replicas must be 1, 2, 3 or 5"))]
     pub(crate) replicas: Option<u32>,
     /// The volume's StoragePool. Changing it moves the volume online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -159,8 +159,8 @@ pub(crate) struct ReplicaStatus {
     /// The id of its disk.
     #[serde(default)]
     pub(crate) disk: String,
-    /// The replica's state: "voting", "catching up", "joining", "leaving", "damaged" (corrupt) or "silent"
-    /// (unreachable).
+    /// The replica's state: "voting", "witness" (votes, and stores only what a replica lacks), "catching up", "joining",
+    /// "leaving", "damaged" (corrupt) or "silent" (unreachable).
     #[serde(default)]
     pub(crate) state: String,
 }

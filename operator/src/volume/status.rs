@@ -105,6 +105,12 @@ pub(super) fn status(
 pub(super) fn healthy(volume: &Volume) -> Finding {
     let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
     match VolumeHealth::parse(&volume.health) {
+        _ if volume.witness_full => Finding::new(
+            "Healthy",
+            State::Bad,
+            "WitnessFull",
+            "a replica of its volume is missing, and the witness is full: writes wait",
+        ),
         Some(VolumeHealth::Unavailable) => Finding::new(
             "Healthy",
             State::Bad,
@@ -116,6 +122,12 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
             State::Bad,
             "BlocksLost",
             "its volume or a snapshot has blocks that are corrupt on every replica: reads of them fail",
+        ),
+        _ if volume.one_copy => Finding::new(
+            "Healthy",
+            State::Bad,
+            "OneCopy",
+            "its volume goes on without its second replica: new writes have one copy",
         ),
         Some(VolumeHealth::Degraded) => Finding::new(
             "Healthy",
@@ -139,7 +151,10 @@ fn state(volume: &Volume, replica: &Replica) -> &'static str {
         _ if volume.departing_replica_ids.contains(&replica.replica_id) => "leaving",
         Some(MemberRole::Removed) => "leaving",
         Some(MemberRole::Damaged) => "damaged",
-        Some(role) if role.is_voter() && status.catch_up.is_none() => "voting",
+        Some(role) if role.is_voter() && status.catch_up.is_none() => match replica.witness {
+            true => "witness",
+            false => "voting",
+        },
         _ => "catching up",
     }
 }
@@ -149,6 +164,20 @@ mod tests {
     use cairn_api::control as api;
 
     use super::*;
+
+    #[test]
+    fn a_witness_is_not_among_the_voting_replicas_that_pods_are_scheduled_beside() {
+        let replica = |witness: bool| Replica {
+            witness,
+            status: Some(api::ReplicaStatus {
+                role: "follower".to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let states: [&str; 2] = [false, true].map(|witness| state(&Volume::default(), &replica(witness)));
+        assert_eq!(states, ["voting", "witness"]);
+    }
 
     #[test]
     fn names_that_kubernetes_refuses_get_others_of_their_own() {

@@ -10,6 +10,25 @@
 include!("generated/cairn.control.v1.rs");
 
 impl Volume {
+    /// Its replicas that have its data: all but a witness.
+    pub fn data_replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(|replica| !replica.witness)
+    }
+
+    /// Its witness, if it has one.
+    pub fn witness(&self) -> Option<&Replica> {
+        self.replicas.iter().find(|replica| replica.witness)
+    }
+
+    /// The replica count that it has or is to get. Without a witness, an even number of replicas is on its way to the next odd one.
+    pub fn replica_count(&self) -> u32 {
+        match self.replicas_wanted {
+            2 => 2,
+            0 => u32::try_from(self.replicas.len() | 1).unwrap_or(5).min(5),
+            wanted => wanted | 1,
+        }
+    }
+
     /// The nodes or clients that have it attached: its writer, or all that share it.
     pub fn attached(&self) -> &[String] {
         match self.shared_with.as_slice() {

@@ -4,7 +4,7 @@
 //! never has to find out with a call that fails.
 
 /// The version of the catalogue's rules in this release.
-pub const RULES: u32 = 12;
+pub const RULES: u32 = 13;
 
 /// Something that engines have from one version of the rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +57,8 @@ pub enum Feature {
     PortalMoves,
     /// Writers may use free segments that earlier releases reserve.
     BurstPool,
+    /// Volumes with two replicas and a witness.
+    Witness,
 }
 
 impl Feature {
@@ -81,6 +83,7 @@ impl Feature {
             Self::Spec | Self::DeviceForwarding => 11,
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
+            Self::Witness => 13,
         }
     }
 }

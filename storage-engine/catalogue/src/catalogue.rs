@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX, STANDBY, is_standby};
 use cairn_api::history::{REVERT_HOLDER, Revert};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
+use cairn_api::spec::VolumeSpec;
 use cairn_core::event::Member;
 
 use crate::accounts::Accounts;
@@ -315,13 +316,25 @@ impl Catalogue {
 
     /// The pool with most of the volume's replicas, apart from the pool that it moves to. Among equals, that of the earlier replica.
     pub fn main_pool(&self, volume: &VolumeRecord) -> Option<&str> {
-        let disks = volume.replicas.iter().filter_map(|replica| self.disk(replica.disk));
+        let disks = volume.data_replicas().filter_map(|replica| self.disk(replica.disk));
         let pools: Vec<&str> = disks
             .map(|disk| disk.pool.as_str())
             .filter(|pool| volume.policy.pool.as_deref() != Some(*pool))
             .collect();
         let count = |pool: &&str| pools.iter().filter(|other| *other == pool).count();
         pools.iter().copied().rev().max_by_key(count)
+    }
+
+    /// Whether a volume goes on with one copy when its witness is full: its setting says so, or somebody has removed a replica's node.
+    pub fn may_go_alone(&self, volume: &VolumeRecord) -> bool {
+        let is_removed = |replica: &ReplicaRecord| {
+            let mut former = self.former_nodes();
+            self.is_given_up(replica.disk)
+                && former.any(|former| former.id == replica.node && former.fate != Fate::Lost)
+        };
+        volume.shape().witnesses > 0
+            && (VolumeSpec::from_labels(&volume.policy.labels).witness_full == Some(true)
+                || volume.data_replicas().any(is_removed))
     }
 
     /// The replicas that belong on `disk`, with their volumes.

@@ -37,14 +37,20 @@ pub(crate) fn differs(volume: &VolumeRecord, voters: &[Member], learners: &[Memb
             .any(|member| !voters.contains(member) && !changes.is_leaving(member.replica))
 }
 
-/// Whether the record has the replica in any role.
+/// Whether the record has the replica in any role. A new one may not know its own kind.
 pub(crate) fn is_known(volume: &VolumeRecord, member: &Member) -> bool {
-    volume.salvageable().contains(member) || volume.member_changes.removed.contains(member)
+    let is_same = |own: &Member| {
+        Member {
+            kind: member.kind,
+            ..*own
+        } == *member
+    };
+    volume.salvageable().iter().any(is_same) || volume.member_changes.removed.iter().any(is_same)
 }
 
 /// Whether the replica's word counts: it belongs to the history that the record is about, or to a later salvage of that. The generation
 /// alone does not tell, since the lost meta group may have salvaged the volume too.
-pub(crate) fn is_witness(volume: &VolumeRecord, remains: &Remains) -> bool {
+pub(crate) fn is_credible(volume: &VolumeRecord, remains: &Remains) -> bool {
     let (changes, member): (&MemberChanges, &Member) = (&volume.member_changes, &remains.member);
     let is_fenced: bool =
         changes.removed.contains(member) || member.replica <= changes.fenced && !is_known(volume, member);

@@ -55,13 +55,13 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
             Verdict::Keep
         };
     };
-    let is_rebuilt: bool = volume.replicas.len() >= volume.replicas_wanted()
+    let is_rebuilt: bool = volume.shape().data >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();
     let is_useful: bool =
         leader.has_lost_blocks || donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
-    let is_read: bool = volume.replicas.len() > 1 && (is_rebuilt || !donor.is_fenced);
+    let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
     if is_useful && !is_in_the_way(view, volume, donor) {
         Verdict::Keep
     } else if is_read && !leader.has_lost_blocks {

@@ -88,7 +88,7 @@ pub fn of_former<'a>(
         let duty: Duty = match living {
             // Until a salvage is complete, any of them may be needed in the survivor's place.
             Some(volume) if volume.member_changes.is_salvaging() => return None,
-            Some(_) if present.contains(&(group, member.replica)) => Duty::Donate,
+            Some(_) if present.contains(&(group, member.replica)) && !member.is_witness() => Duty::Donate,
             _ => Duty::Drop,
         };
         Some((duty, group, member.replica))

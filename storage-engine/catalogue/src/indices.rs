@@ -9,6 +9,7 @@ use cairn_api::labels::COPY_LEASE;
 use crate::member_changes::MemberChanges;
 use crate::pages::Pages;
 use crate::records::{NodeRecord, SnapshotPhase, SnapshotRecord, VolumePhase, VolumeRecord};
+use crate::shape::Shape;
 use crate::table::Record;
 
 /// A set of volumes.
@@ -66,7 +67,7 @@ pub struct DiskLoad {
     pub planned: usize,
     /// Those that are about to go.
     pub leaving: usize,
-    /// The sizes of the planned ones.
+    /// The sizes of the planned ones, apart from witnesses.
     pub promised_bytes: i128,
     /// Those of them that are their volume's first.
     pub firsts: usize,
@@ -89,7 +90,7 @@ impl Record for VolumeRecord {
             || self
                 .policy
                 .replicas
-                .is_some_and(|count| count as usize != self.replicas.len());
+                .is_some_and(|count| Shape::wanted(count as usize) != self.shape());
         let tenant: &str = &self.policy.terms.tenant;
         let keys = [
             Some(VolumeKey::Named(self.name.as_str().into())),
@@ -125,20 +126,26 @@ impl Record for VolumeRecord {
         let add = |count: &mut usize, counts: bool| {
             *count = count.saturating_add_signed(isize::from(times) * isize::from(counts));
         };
-        let mut disks: Vec<(bool, DiskId)> = self
+        let mut disks: Vec<(bool, DiskId, bool)> = self
             .members_and_coming()
             .filter(|_| !self.deleting)
-            .map(|member| (self.member_changes.is_leaving(member.replica), member.disk))
+            .map(|member| {
+                (
+                    self.member_changes.is_leaving(member.replica),
+                    member.disk,
+                    member.is_witness(),
+                )
+            })
             .collect();
-        disks.sort_by_key(|(leaves, _)| *leaves);
-        for (place, &(leaves, disk)) in disks.iter().enumerate() {
+        disks.sort_by_key(|(leaves, _, is_witness)| (*leaves, *is_witness));
+        for (place, &(leaves, disk, is_witness)) in disks.iter().enumerate() {
             let mut load: DiskLoad = loads.get(&disk).cloned().unwrap_or_default();
             add(&mut load.leaving, leaves);
             if !leaves {
                 add(&mut load.planned, true);
                 add(&mut load.firsts, place == 0);
-                load.promised_bytes += i128::from(times) * i128::from(self.size_bytes);
-                for &(goes, other) in &disks {
+                load.promised_bytes += i128::from(times) * i128::from(self.size_bytes) * i128::from(!is_witness);
+                for &(goes, other, _) in &disks {
                     add(load.partners.entry(other).or_default(), !goes && other != disk);
                 }
                 load.partners.retain(|_, shared| *shared > 0);

@@ -12,11 +12,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, NodeId};
+use cairn_core::event::MemberKind;
 
 use crate::catalogue::Catalogue;
 use crate::indices::DiskLoad;
 use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
+use crate::shape::WITNESS_POOL;
 
 /// Partners that a disk takes freely.
 pub(crate) const PARTNERS_MAX: usize = 24;
@@ -154,6 +156,23 @@ impl<'a> Layout<'a> {
             (own.node.rack(), in_rack)
         };
         replicas == 1 || !name.is_empty() && (shared + 1) * 2 < replicas
+    }
+}
+
+/// Whether a member of this kind may be on a disk of the pool `own`, if its volume belongs in `pool`.
+pub(crate) fn is_in_pool(kind: MemberKind, own: &str, pool: &str) -> bool {
+    own == pool || (kind == MemberKind::Witness && own == WITNESS_POOL)
+}
+
+/// Narrows the disks for a witness down to those of the pool for witnesses, if one of them is as good for the spread as any.
+pub(crate) fn prefer_witness_pool<'a>(candidates: &mut Vec<&Candidate<'a>>, beside: &[&Candidate<'a>]) {
+    let rank = |own: &Candidate<'a>| (own.node.drain.is_requested(), own.shared(beside));
+    let best = candidates.iter().map(|own| rank(own)).min();
+    if candidates
+        .iter()
+        .any(|own| own.disk.pool == WITNESS_POOL && Some(rank(own)) == best)
+    {
+        candidates.retain(|own| own.disk.pool == WITNESS_POOL);
     }
 }
 

@@ -62,6 +62,7 @@ mod remains;
 pub mod salvage;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
+pub mod shape;
 mod sharing;
 pub mod steps;
 mod table;

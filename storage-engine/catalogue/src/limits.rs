@@ -34,10 +34,18 @@ pub fn check_volume(name: &str, size_bytes: u64, replicas: usize) -> Result<(), 
 
 /// Checks how many replicas a volume is to have.
 pub fn check_replicas(replicas: usize) -> Result<(), Refusal> {
-    if matches!(replicas, 1 | 3 | 5) {
+    if matches!(replicas, 1 | 2 | 3 | 5) {
         Ok(())
     } else {
-        Err(invalid("replicas", replicas, "a volume has 1, 3 or 5 replicas"))
+        Err(invalid("replicas", replicas, "a volume has 1, 2, 3 or 5 replicas"))
+    }
+}
+
+/// Checks how many members a volume's group is to have, a witness included.
+pub(crate) fn check_members(members: usize) -> Result<(), Refusal> {
+    match members {
+        2 => Err(invalid("replicas", members, "two replicas need a witness")),
+        _ => check_replicas(members),
     }
 }
 

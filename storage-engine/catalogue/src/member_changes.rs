@@ -154,6 +154,13 @@ impl MemberChanges {
         !self.moves.is_empty() || !self.departing.is_empty()
     }
 
+    /// Whether all that is left is a removal beside a witness. That waits while another data replica is missing, so that one's rebuild
+    /// must not wait in turn.
+    pub fn may_wait_for_rebuild(&self, present: &[Member]) -> bool {
+        let is_copied: bool = self.moves.len() <= 1 && self.moves.iter().all(|own| own.step >= MoveStep::Switch);
+        is_copied && present.iter().any(Member::is_witness)
+    }
+
     /// Whether the group has something on the disk that would have to leave it.
     pub fn is_on(&self, present: &[Member], disk: DiskId) -> bool {
         let comes = self.moves.iter().any(|replica_move| replica_move.joining.disk == disk);
@@ -210,20 +217,22 @@ impl MemberChanges {
         true
     }
 
-    /// Plans that `joining` takes the place of what the group has on `disk`.
-    pub fn plan(&mut self, present: &[Member], disk: DiskId, joining: Member) {
+    /// Plans that `joining` takes the place of what the group has on `disk`, and its kind.
+    pub fn plan(&mut self, present: &[Member], disk: DiskId, mut joining: Member) {
         self.keep_initial(present);
         if let Some(replica_move) = self
             .moves
             .iter_mut()
             .find(|replica_move| replica_move.joining.disk == disk)
         {
+            joining.kind = replica_move.joining.kind;
             replica_move.leaving.push(replica_move.joining);
             replica_move.joining = joining;
             replica_move.step = MoveStep::Make;
             return;
         }
         let leaving = present.iter().find(|member| member.disk == disk).copied();
+        joining.kind = leaving.map_or(joining.kind, |leaving| leaving.kind);
         self.moves.push(ReplicaMove {
             leaving: leaving.into_iter().collect(),
             joining,

@@ -201,20 +201,30 @@ impl Observation {
             .is_some_and(|own| own.role == ReplicaRole::Void)
     }
 
-    /// The group's leader. A deposed one may still believe in itself: the highest term is right.
+    /// The bytes that a disk can still take, if it serves.
+    pub(crate) fn free_bytes(&self, disk: DiskId) -> Option<u64> {
+        let mut disks = self.nodes.iter().flat_map(|report| &report.disks).flatten();
+        disks.find(|(own, _)| *own == disk).map(|(_, bytes)| *bytes)
+    }
+
+    /// The group's leader. A deposed one may still believe in itself: the highest term is right. A witness that leads serves nobody.
     pub(crate) fn leader(&self, group: &Group<'_>) -> Option<(Member, &ReplicaReport)> {
         let leaving = group
             .changes
             .moves
             .iter()
             .flat_map(|replica_move| &replica_move.leaving);
-        let leaders = group.all().chain(leaving).filter_map(|member| {
-            let report = self.replicas.get(&member.replica)?;
-            let ReplicaRole::Leader(term) = report.role else {
-                return None;
-            };
-            Some((term, (*member, report)))
-        });
+        let leaders = group
+            .all()
+            .chain(leaving)
+            .filter(|member| !member.is_witness())
+            .filter_map(|member| {
+                let report = self.replicas.get(&member.replica)?;
+                let ReplicaRole::Leader(term) = report.role else {
+                    return None;
+                };
+                Some((term, (*member, report)))
+            });
         leaders.max_by_key(|(term, _)| *term).map(|(_, leader)| leader)
     }
 
@@ -235,5 +245,14 @@ impl Observation {
     pub(crate) fn stored_bytes(&self, group: &Group<'_>) -> u64 {
         let reports = group.all().filter_map(|member| self.replicas.get(&member.replica));
         reports.map(|report| report.stored_bytes).max().unwrap_or(0)
+    }
+
+    /// What a new member of the same kind as this one is sent.
+    pub(crate) fn copied_bytes(&self, group: &Group<'_>, member: &Member) -> u64 {
+        if member.is_witness() {
+            0
+        } else {
+            self.stored_bytes(group)
+        }
     }
 }

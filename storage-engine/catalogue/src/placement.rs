@@ -4,24 +4,25 @@
 
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_core::event::MemberKind;
 
 use crate::catalogue::Catalogue;
 use crate::layout::{self, Candidate, Layout};
 use crate::limits::VOLUME_BYTES_MAX;
 use crate::names::DEFAULT_POOL;
 use crate::observation::{NodeReport, Observation};
+use crate::shape::{Shape, WITNESS_POOL};
 
 /// Why there is no place.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{replicas} {} {replicas} {} with a healthy disk{}; there {} {}: {details}",
-    if *.replicas == 1 { "replica needs" } else { "replicas need" },
-    if *.replicas == 1 { "node" } else { "nodes" },
-    if *.pool == DEFAULT_POOL { String::new() } else { format!(" in pool '{}'", .pool) },
+#[error("{}; there {} {}: {details}", self.need(),
     if *.found == 1 { "is" } else { "are" },
     if *.found == 0 { "none".to_owned() } else { .found.to_string() })]
 pub struct NoPlace {
     /// Replicas wanted.
     pub replicas: usize,
+    /// The last of them is a witness.
+    pub has_witness: bool,
     /// The pool in which they are wanted.
     pub pool: String,
     /// Nodes that could take one.
@@ -30,11 +31,31 @@ pub struct NoPlace {
     pub details: String,
 }
 
+impl NoPlace {
+    fn need(&self) -> String {
+        let (replicas, pool): (usize, &str) = (self.replicas, &self.pool);
+        let in_pool: String = if pool == DEFAULT_POOL {
+            String::new()
+        } else {
+            format!(" in pool '{pool}'")
+        };
+        match replicas {
+            _ if self.has_witness => format!(
+                "2 replicas need 2 nodes with a healthy disk{in_pool}, and a third for the witness, whose disk may also be in pool '{WITNESS_POOL}'"
+            ),
+            1 => format!("1 replica needs 1 node with a healthy disk{in_pool}"),
+            _ => format!("{replicas} replicas need {replicas} nodes with a healthy disk{in_pool}"),
+        }
+    }
+}
+
 /// What places are wanted for.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRequest<'a> {
     /// How many replicas.
     pub replicas: usize,
+    /// The last of them is a witness.
+    pub has_witness: bool,
     /// The pool in which they are to be.
     pub pool: &'a str,
     /// One is to be on the first of these nodes that can take it, if any can.
@@ -54,6 +75,7 @@ impl<'a> PlacementRequest<'a> {
     pub const fn new(replicas: usize, pool: &'a str) -> Self {
         Self {
             replicas,
+            has_witness: false,
             pool,
             near: &[],
             size_bytes: 0,
@@ -63,12 +85,26 @@ impl<'a> PlacementRequest<'a> {
         }
     }
 
+    /// All members of a volume with this replica count, anywhere in the pool.
+    pub const fn of_volume(count: usize, pool: &'a str) -> Self {
+        let shape: Shape = Shape::wanted(count);
+        Self {
+            has_witness: shape.witnesses > 0,
+            ..Self::new(shape.members(), pool)
+        }
+    }
+
+    /// How many of the places are for data replicas.
+    pub const fn data_replicas(&self) -> usize {
+        self.replicas - self.has_witness as usize
+    }
+
     fn allows(&self, zone: &str) -> bool {
         self.zones.is_empty() || self.zones.iter().any(|own| own == zone)
     }
 }
 
-/// Chooses places. One that is near comes first.
+/// Chooses places. One that is near comes first, and a witness's last.
 pub fn place(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -79,6 +115,7 @@ pub fn place(
     if best.len() < wish.replicas {
         return Err(NoPlace {
             replicas: wish.replicas,
+            has_witness: wish.has_witness,
             pool: wish.pool.to_owned(),
             found: best.len(),
             details: details(&layout, seen, wish),
@@ -92,11 +129,12 @@ pub fn place(
 pub fn largest(catalogue: &Catalogue, seen: &Observation, wish: &PlacementRequest<'_>) -> u64 {
     let layout = Layout::new(catalogue, seen);
     let best = choose(&layout, wish);
-    let is_near = wish.near.is_empty() || best.iter().any(|candidate| wish.near.contains(&candidate.node.id));
+    let data = best.iter().take(wish.data_replicas());
+    let is_near = wish.near.is_empty() || data.clone().any(|candidate| wish.near.contains(&candidate.node.id));
     if best.len() < wish.replicas || !is_near {
         return 0;
     }
-    let least = best.iter().map(|candidate| candidate.room_bytes()).min().unwrap_or(0);
+    let least = data.map(|candidate| candidate.room_bytes()).min().unwrap_or(0);
     let bytes = u64::try_from(least.max(0)).unwrap_or(u64::MAX).min(VOLUME_BYTES_MAX);
     bytes - bytes % BLOCK_BYTES
 }
@@ -107,12 +145,8 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
     let before: usize = taken.len();
     let all: usize = before + wish.replicas;
     let mut is_near = false;
-    while taken.len() < all {
-        let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
-        let mut candidates = layout.candidates(&taken);
-        candidates.retain(|own| wish.allows(own.node.zone()));
-        candidates.retain(|own| own.disk.pool == wish.pool && (!wish.is_strict || layout.is_spread(own, &taken, all)));
-        candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
+    while taken.len() < before + wish.data_replicas() {
+        let candidates: Vec<&Candidate<'a>> = allowed(layout, wish, MemberKind::Data, &taken, all);
         let on = |node: &NodeId| {
             let there: Vec<&Candidate<'a>> = candidates.iter().copied().filter(|own| own.node.id == *node).collect();
             layout::best(&there, &taken)
@@ -125,6 +159,14 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
         };
         taken.push(next);
     }
+    let witness: Option<&Candidate<'a>> = wish
+        .has_witness
+        .then(|| {
+            let mut candidates: Vec<&Candidate<'a>> = allowed(layout, wish, MemberKind::Witness, &taken, all);
+            layout::prefer_witness_pool(&mut candidates, &taken);
+            layout::best(&candidates, &taken)
+        })
+        .flatten();
     let mut chosen = taken.split_off(before);
     if !is_near {
         // The first one leads. Of a silent node only one free byte is assumed.
@@ -135,7 +177,24 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
             )
         });
     }
+    chosen.extend(witness);
     chosen
+}
+
+/// The disks that may take a member of this kind beside those that are `taken`, of `all`.
+fn allowed<'l, 'a>(
+    layout: &'l Layout<'a>,
+    wish: &PlacementRequest<'_>,
+    kind: MemberKind,
+    taken: &[&Candidate<'a>],
+    all: usize,
+) -> Vec<&'l Candidate<'a>> {
+    let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
+    let mut candidates: Vec<&Candidate<'a>> = layout.candidates(taken);
+    candidates.retain(|own| wish.allows(own.node.zone()) && layout::is_in_pool(kind, &own.disk.pool, wish.pool));
+    candidates.retain(|own| !wish.is_strict || layout.is_spread(own, taken, all));
+    candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
+    candidates
 }
 
 /// Each node of the pool with what is wrong with it, or its room.
@@ -144,7 +203,10 @@ fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>)
     let describe = |report: &NodeReport| {
         let disks = layout.disks.values().filter(|own| own.node.id == report.node);
         let disks: Vec<&Candidate<'_>> = disks
-            .filter(|own| own.disk.takes_replicas() && own.disk.pool == wish.pool)
+            .filter(|own| {
+                own.disk.takes_replicas()
+                    && (own.disk.pool == wish.pool || (wish.has_witness && own.disk.pool == WITNESS_POOL))
+            })
             .collect();
         let node = disks.first()?.node;
         let state: String = match (&report.disks, disks.iter().map(|own| own.free_bytes).sum()) {

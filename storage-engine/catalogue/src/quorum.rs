@@ -39,6 +39,7 @@ pub(crate) fn loss(
             (!seen.serves(member.disk)).then_some("does not answer")
         } else {
             seen.trouble(group, member)
+                .or_else(|| is_full_witness(seen, member).then_some("is a witness without free space"))
         }
     };
     configurations(group).into_iter().find_map(|voters| {
@@ -61,6 +62,15 @@ pub(crate) fn loss(
             )
         })
     })
+}
+
+/// Whether the member could not stand in for a data replica: less than a twentieth of its disk is free.
+fn is_full_witness(seen: &Observation, member: &Member) -> bool {
+    let capacity_bytes: u64 = seen.capacities.get(&member.disk).copied().unwrap_or(0);
+    member.is_witness()
+        && seen
+            .free_bytes(member.disk)
+            .is_some_and(|free| free < capacity_bytes / 20)
 }
 
 /// The leader may have removed it already. It is not told so, and goes on reporting as a voter.

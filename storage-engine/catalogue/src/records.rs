@@ -6,12 +6,13 @@ use std::fmt;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{self, Base, GroupSpec, Member};
+use cairn_core::event::{self, Base, GroupSpec, Member, MemberKind};
 
 use crate::former::FormerNode;
 use crate::member_changes::MemberChanges;
 use crate::policy::{Domain, Drain, VolumePolicy};
 use crate::rebuilds::RebuildSettings;
+use crate::shape::Shape;
 use crate::sharing::Sharing;
 use crate::undo::{Binned, SnapshotKind};
 
@@ -128,6 +129,8 @@ pub struct ReplicaRecord {
     pub node: NodeId,
     /// Its disk.
     pub disk: DiskId,
+    /// Whether it is a data replica or a witness.
+    pub kind: MemberKind,
     /// Its engine has made it. It is never made a second time: it would vote with an empty log.
     pub created: bool,
     /// Its engine has dropped it.
@@ -215,7 +218,21 @@ impl VolumeRecord {
         self.replicas.iter().map(ReplicaRecord::member).collect()
     }
 
-    /// How many replicas it is to have.
+    /// Its replicas without a witness.
+    pub fn data_replicas(&self) -> impl Iterator<Item = &ReplicaRecord> + Clone {
+        self.replicas.iter().filter(|replica| replica.kind == MemberKind::Data)
+    }
+
+    /// How many replicas of each kind it has.
+    pub fn shape(&self) -> Shape {
+        let data: usize = self.data_replicas().count();
+        Shape {
+            data,
+            witnesses: self.replicas.len() - data,
+        }
+    }
+
+    /// How many data replicas it is to have.
     pub fn replicas_wanted(&self) -> usize {
         self.policy
             .replicas
@@ -228,15 +245,15 @@ impl VolumeRecord {
         (!origin.is_whole() && !origin.base().is_backup()).then_some(origin.group)
     }
 
-    /// How many replicas it has once those that are coming are there and those that are going are not.
+    /// How many data replicas it has once those that are coming are there and those that are going are not.
     pub fn replicas_planned(&self) -> usize {
-        let is_own = |member: &Member| self.replicas.iter().any(|replica| replica.id == member.replica);
-        let moves = self.member_changes.moves.iter();
+        let is_own = |member: &Member| self.data_replicas().any(|replica| replica.id == member.replica);
+        let moves = self.member_changes.moves.iter().filter(|own| !own.joining.is_witness());
         let more = moves
             .filter(|replica_move| !replica_move.leaving.iter().any(is_own))
             .count();
         let fewer = self.member_changes.departing.iter().filter(|member| is_own(member));
-        self.replicas.len() + more - fewer.count()
+        self.shape().data + more - fewer.count()
     }
 
     /// Its replicas as members of the group, and after them those that take another's place.
@@ -302,6 +319,7 @@ impl ReplicaRecord {
             id: member.replica,
             node: member.node,
             disk: member.disk,
+            kind: member.kind,
             created: false,
             dropped: false,
         }
@@ -321,6 +339,7 @@ impl ReplicaRecord {
             replica: self.id,
             node: self.node,
             disk: self.disk,
+            kind: self.kind,
         }
     }
 }

@@ -3,7 +3,8 @@
 
 use cairn_api::history::Point;
 use cairn_api::ids::{LogIndex, SnapshotId, Term};
-use cairn_core::event::{GroupSpec, GroupStatus, Member};
+use cairn_core::LOG_BASE;
+use cairn_core::event::{GroupSpec, GroupStatus, Member, MemberKind};
 use cairn_core::map::SnapshotSpace;
 use cairn_core::membership::generation_of;
 
@@ -37,7 +38,13 @@ impl Remains {
     pub fn of(member: Member, status: &GroupStatus, snapshots: &[SnapshotSpace]) -> Self {
         Self {
             spec: status.spec.clone(),
-            member,
+            member: Member {
+                kind: match status.mirrored.is_some() || status.membership.is_witness(member.replica) {
+                    true => MemberKind::Witness,
+                    false => MemberKind::Data,
+                },
+                ..member
+            },
             voters: status.membership.voters.clone(),
             learners: status.membership.learners.clone(),
             revision: status.membership.revision,
@@ -63,6 +70,12 @@ impl Remains {
     /// Whether it has stopped because it has lost a part of its map. The rest can still be exported.
     pub fn is_stopped(&self) -> bool {
         self.is_discarded && !self.is_voter() && !self.learners.contains(&self.member)
+    }
+
+    /// Whether it was added to its group, and has received nothing yet. It does not even know whether it is a witness.
+    pub fn is_empty(&self) -> bool {
+        let is_founder: bool = self.spec.members.iter().any(|own| own.replica == self.member.replica);
+        !is_founder && self.last.1.get() <= LOG_BASE
     }
 
     /// Whether it votes, as far as it knows.

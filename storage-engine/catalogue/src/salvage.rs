@@ -44,11 +44,16 @@ pub fn choose<'a>(
     let (name, known): (&str, Vec<Member>) = (&volume.name, volume.salvageable());
     let left: Vec<&Remains> = found
         .iter()
-        .filter(|one| known.contains(&one.member) && !one.is_discarded)
+        .filter(|one| known.contains(&one.member) && !one.is_discarded && !one.is_empty())
         .collect();
-    if left.is_empty() {
+    if left.iter().all(|one| one.member.is_witness()) {
+        let only: &str = if left.is_empty() {
+            ""
+        } else {
+            ", apart from its witness, which does not have its data"
+        };
         return Err(format!(
-            "no replica of volume '{name}' is on a disk that responds. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
+            "no replica of volume '{name}' is on a disk that responds{only}. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
         ));
     }
     if let Some(nodes) = quorum(catalogue, &left).filter(|_| !volume.member_changes.is_salvaging()) {
@@ -58,7 +63,7 @@ pub fn choose<'a>(
     }
     let asked = left
         .iter()
-        .filter(|one| from.is_none_or(|node| one.member.node == node));
+        .filter(|one| !one.member.is_witness() && from.is_none_or(|node| one.member.node == node));
     let (usable, apart): (Vec<&Remains>, Vec<&Remains>) =
         asked.partition(|one| stays_with_clones(catalogue, volume, one));
     let (usable, baseless): (Vec<&Remains>, Vec<&Remains>) = usable
@@ -88,7 +93,7 @@ pub fn choose<'a>(
         .ok_or_else(|| {
             let members: Vec<Member> = left.iter().map(|one| one.member).collect();
             let why: &str = if apart.is_empty() {
-                "that node has no replica that responds"
+                "that node has no data replica that responds"
             } else {
                 "a clone that is not flattened must be on the same disk as its source, and the two would be apart"
             };
@@ -109,7 +114,7 @@ fn quorum(catalogue: &Catalogue, left: &[&Remains]) -> Option<String> {
 
 /// Whether the replica's disk has the source that it reads from, and the clones that read from it.
 fn stays_with_clones(catalogue: &Catalogue, volume: &VolumeRecord, replica: &Remains) -> bool {
-    let is_here = |other: &VolumeRecord| other.replicas.iter().any(|own| own.disk == replica.member.disk);
+    let is_here = |other: &VolumeRecord| other.data_replicas().any(|own| own.disk == replica.member.disk);
     let source = volume
         .origin
         .as_ref()
@@ -386,6 +391,10 @@ fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut
 /// A record for a volume that is only known from a disk.
 fn found_volume(remains: &Remains) -> VolumeRecord {
     let spec = &remains.spec;
+    let policy: VolumePolicy = VolumePolicy {
+        replicas: remains.voters.iter().any(Member::is_witness).then_some(2),
+        ..VolumePolicy::default()
+    };
     VolumeRecord {
         group: spec.group,
         name: format!("salvaged-{}", spec.group),
@@ -409,6 +418,6 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
         hidden: false,
         binned: None,
         sharing: Sharing::default(),
-        policy: VolumePolicy::default(),
+        policy,
     }
 }

@@ -55,11 +55,7 @@ pub fn record(number: u8) -> NodeRecord {
 /// The first command of a cluster of so many nodes.
 pub fn found(nodes: u8) -> Command {
     let members = (1..=nodes.min(3))
-        .map(|number| Member {
-            replica: ReplicaId(u64::from(number)),
-            node: node(number),
-            disk: disk(number),
-        })
+        .map(|number| Member::data(ReplicaId(u64::from(number)), node(number), disk(number)))
         .collect();
     Command::FoundCluster {
         id: ClusterId::from_bytes([9; 16]),

@@ -10,6 +10,8 @@
 //!   quorum, and a single failure would have ended the group.
 //! - **Additional replicas**, which replace none, are promoted only when all of them have caught up, because a group of two voters
 //!   stops when either is offline.
+//! - **Beside a witness, the second copy stays.** If a data replica is lost while another is about to leave, the lost one is demoted,
+//!   and the other is removed only after the rebuild.
 //!
 //! # A leader with a stale catalogue
 //! A leader may still see a move that has been cancelled. It therefore changes no voter until the catalogue has recorded
@@ -38,6 +40,8 @@ use crate::mutation::mutated;
 
 /// How far a learner's log may end behind what is committed for voters to be changed: writes may have to wait for that much.
 const BEHIND_MAX: u64 = 64;
+/// The same for a witness, which is sent its entries in batches, and without payload.
+const WITNESS_BEHIND_MAX: u64 = 2048;
 
 /// What the leader does next.
 #[derive(Clone, PartialEq, Debug)]
@@ -74,6 +78,9 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     {
         return None;
     }
+    if let Some(lost) = lost_third(view, group, status) {
+        return Some(change(status, MemberChange::Demote(lost)));
+    }
     let mut moves = group.changes.moves.iter();
     let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {
@@ -85,9 +92,33 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
                 !status.silent.contains(&replica),
             )
         };
-        let next: Option<&Member> = group.changes.departing.iter().min_by_key(turn);
+        let may_go = |member: &&Member| !is_second_copy(group, status, member.replica);
+        let next: Option<&Member> = group.changes.departing.iter().filter(may_go).min_by_key(turn);
         next.map(|member| next_of_departure(view, status, member))
     })
+}
+
+/// A lost data voter beside two others and a witness. While it votes, the witness can free nothing.
+fn lost_third(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<ReplicaId> {
+    let members: &Membership = &status.membership;
+    if !members.has_voting_witness() || members.data_voters().count() < 3 {
+        return None;
+    }
+    let is_lost = |own: &&Member| status.silent.contains(&own.replica) && view.is_given_up(own.disk);
+    let mut staying = members
+        .data_voters()
+        .filter(|own| !group.changes.is_leaving(own.replica));
+    staying.find(is_lost).map(|own| own.replica)
+}
+
+/// Whether the replica answers, and is one of only two data voters of a volume that is to keep two copies beside a witness.
+fn is_second_copy(group: &Group<'_>, status: &GroupStatus, replica: ReplicaId) -> bool {
+    let members: &Membership = &status.membership;
+    members.all().any(Member::is_witness)
+        && group.volume.is_some_and(|volume| volume.replicas_wanted() > 1)
+        && members.data_voters().count() <= 2
+        && members.data_voters().any(|own| own.replica == replica)
+        && !status.silent.contains(&replica)
 }
 
 /// Whether a majority knows the present members from its own disks. Until then the answers of those who left may be needed.
@@ -160,8 +191,17 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     {
         return Some(change(status, MemberChange::Remove(lost.replica)));
     }
+    // A group with a witness has at most four voters. An interrupted swap may have left it with so many.
+    if members.has_voting_witness()
+        && members.voters.len() >= 4
+        && !members.is_voter(joining)
+        && let Some(first) = leaving.clone().min_by_key(|replica| !status.silent.contains(replica))
+    {
+        return Some(change(status, MemberChange::Remove(first)));
+    }
     Some(match (members.is_voter(joining), leaving.next()) {
         (true, None) => Step::Settle(joining, MoveStep::Joined),
+        (true, Some(remove)) if is_second_copy(group, status, remove) => return None,
         (true, Some(remove)) => change(status, MemberChange::Remove(remove)),
         // The only voter has nobody to hand over to before the promotion.
         (false, Some(remove)) if members.voters.len() > 1 => Step::Change(Box::new(Command::SwapMember {
@@ -182,7 +222,12 @@ fn have_caught_up(group: &Group<'_>, status: &GroupStatus, replica_move: &Replic
         .filter(|other| group.is_addition(replica_move) && group.is_addition(other));
     beside.chain([replica_move]).all(|own| {
         let joining: ReplicaId = own.joining.replica;
-        let is_near = |matched: u64| matched > 0 && matched + BEHIND_MAX >= status.committed.get();
+        let behind_max: u64 = if own.joining.is_witness() {
+            WITNESS_BEHIND_MAX
+        } else {
+            BEHIND_MAX
+        };
+        let is_near = |matched: u64| matched > 0 && matched + behind_max >= status.committed.get();
         status.membership.is_voter(joining)
             || status
                 .matched

@@ -6,12 +6,14 @@ use cairn_api::reserved::{ASLEEP, parse_asleep};
 
 use crate::catalogue::Catalogue;
 use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
+use crate::shape::Shape;
 
 /// Why a volume cannot sleep, by the catalogue alone.
 pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static str> {
     let has_snapshots: bool = catalogue
         .snapshots_of(volume.group)
         .any(|own| own.phase != SnapshotPhase::Deleting && (own.hidden || own.is_users()));
+    let (shape, count): (Shape, usize) = (volume.shape(), volume.replicas_wanted());
     [
         (
             volume.hidden || volume.phase() != VolumePhase::Ready,
@@ -32,7 +34,9 @@ pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static
             "it is part of a copy: remove it from that",
         ),
         (
-            volume.member_changes.is_under_way() || volume.member_changes.is_salvaging(),
+            volume.member_changes.is_under_way()
+                || volume.member_changes.is_salvaging()
+                || (shape.involves_witness(count) && shape != Shape::wanted(count)),
             "its replicas are moving: wait for that",
         ),
     ]

@@ -45,6 +45,7 @@ use crate::maintenance::scrub::Scrub;
 use crate::maintenance::scrub::superblocks::SuperblockScrub;
 use crate::maintenance::scrub::verify::Verifier;
 use crate::map::BlockMap;
+use crate::membership::Membership;
 use crate::memory::{Heap, Memory};
 use crate::mutation::{Seeded, mutated};
 use crate::recovery::{Ready, Recovering};
@@ -237,6 +238,14 @@ impl Core {
     pub fn map(&self, group: GroupId) -> Option<&BlockMap> {
         match &self.phase {
             Phase::Running(running) => running.groups.get(&group).map(Group::map),
+            _ => None,
+        }
+    }
+
+    /// The members of a local group, once the core serves: for checks.
+    pub fn membership(&self, group: GroupId) -> Option<&Membership> {
+        match &self.phase {
+            Phase::Running(running) => running.groups.get(&group).map(Group::membership),
             _ => None,
         }
     }

@@ -4,10 +4,13 @@
 //! by all.
 
 use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId};
-use cairn_format::member::{MEMBERS_MAX, Member, MemberChange};
+use cairn_format::member::{MEMBERS_MAX, Member, MemberChange, has_witness};
 
 /// Revisions and epochs have the group's generation above this bit: how often it was salvaged.
 const GENERATION_SHIFT: u32 = 56;
+
+/// A group has at most so many voters while a witness is one of them. A quorum without the witness is then all of the others.
+const VOTERS_WITH_WITNESS_MAX: usize = 4;
 
 /// The generation of a revision or an epoch.
 pub const fn generation_of(number: u64) -> u8 {
@@ -88,6 +91,21 @@ impl Membership {
         self.voters.iter().any(|member| member.replica == replica)
     }
 
+    /// The voters that store the whole volume.
+    pub fn data_voters(&self) -> impl Iterator<Item = &Member> {
+        self.voters.iter().filter(|voter| !voter.is_witness())
+    }
+
+    /// Whether the replica is a member that is a witness.
+    pub fn is_witness(&self, replica: ReplicaId) -> bool {
+        self.member(replica).is_some_and(Member::is_witness)
+    }
+
+    /// Whether a witness votes.
+    pub fn has_voting_witness(&self) -> bool {
+        has_witness(&self.voters)
+    }
+
     /// Whether the replica was a member and is none any more. Numbers only rise, so that no list is needed for this.
     pub fn was_removed(&self, replica: ReplicaId) -> bool {
         replica <= self.replica_last && self.member(replica).is_none()
@@ -100,7 +118,7 @@ impl Membership {
             MemberChange::Salvage(salvage) if salvage.generation > self.generation() => Ok(Effect::Changes),
             MemberChange::Salvage(_) => Ok(Effect::Nothing),
             MemberChange::Promote(replica) if self.is_voter(replica) => Ok(Effect::Nothing),
-            MemberChange::Promote(replica) if self.member(replica).is_some() => Ok(Effect::Changes),
+            MemberChange::Promote(replica) if self.member(replica).is_some() => self.check_promotion(replica),
             MemberChange::Promote(replica) if self.was_removed(replica) => Err(format!(
                 "replica {replica} was removed and cannot be promoted: add a new one under a number above {}",
                 self.replica_last
@@ -109,10 +127,31 @@ impl Membership {
             MemberChange::Remove(replica) if self.is_voter(replica) && self.voters.len() == 1 => Err(format!(
                 "replica {replica} is the last voter of the group: promote another one first"
             )),
+            MemberChange::Remove(replica) | MemberChange::Demote(replica)
+                if self.data_voters().all(|voter| voter.replica == replica) =>
+            {
+                Err(format!(
+                    "replica {replica} is the last voter with the volume's data: promote another one first"
+                ))
+            }
             MemberChange::Remove(replica) if self.member(replica).is_some() => Ok(Effect::Changes),
             MemberChange::Remove(replica) if self.was_removed(replica) => Ok(Effect::Nothing),
-            MemberChange::Remove(replica) => Err(self.unknown(replica)),
+            MemberChange::Demote(replica) if self.is_voter(replica) && has_witness(self.all()) => Ok(Effect::Changes),
+            MemberChange::Demote(replica) if self.is_voter(replica) => {
+                Err(format!("replica {replica} cannot be demoted: the group has no witness"))
+            }
+            MemberChange::Demote(replica) if self.member(replica).is_some() => Ok(Effect::Nothing),
+            MemberChange::Remove(replica) | MemberChange::Demote(replica) => Err(self.unknown(replica)),
         }
+    }
+
+    fn check_promotion(&self, replica: ReplicaId) -> Result<Effect, String> {
+        if self.voters.len() >= VOTERS_WITH_WITNESS_MAX && (self.has_voting_witness() || self.is_witness(replica)) {
+            return Err(format!(
+                "replica {replica} cannot be promoted: a group has at most {VOTERS_WITH_WITNESS_MAX} voters if one is a witness"
+            ));
+        }
+        Ok(Effect::Changes)
     }
 
     fn check_addition(&self, new: &Member) -> Result<Effect, String> {
@@ -172,6 +211,10 @@ impl Membership {
                 self.voters.retain(|member| member.replica != replica);
                 self.learners.retain(|member| member.replica != replica);
             }
+            MemberChange::Demote(replica) => {
+                self.learners
+                    .extend(self.voters.extract_if(.., |member| member.replica == replica));
+            }
             MemberChange::Salvage(salvage) => {
                 (self.voters, self.learners) = (vec![salvage.survivor], Vec::new());
                 self.replica_last = self.replica_last.max(salvage.replica_last);
@@ -190,11 +233,11 @@ mod tests {
     use super::*;
 
     fn member(number: u8) -> Member {
-        Member {
-            replica: ReplicaId(u64::from(number)),
-            node: NodeId::from_bytes([number; 16]),
-            disk: DiskId::from_bytes([number; 16]),
-        }
+        Member::data(
+            ReplicaId(u64::from(number)),
+            NodeId::from_bytes([number; 16]),
+            DiskId::from_bytes([number; 16]),
+        )
     }
 
     fn of(numbers: &[u8]) -> Membership {

@@ -98,6 +98,30 @@ mutations! {
     AcksBeforeMajority, "acks-before-majority":
         "A leader acknowledges a write once its own frame is durable, before any follower has it.";
         caught by "counting the media that hold an acknowledged write: fewer than a majority; or by a lost write after the leader's death".
+    WitnessNeverGetsPayload, "witness-never-gets-payload":
+        "A witness is sent every entry at once, and without its payload.";
+        caught by "counting the media that hold an acknowledged write".
+    WitnessFreesAtCommit, "witness-frees-at-commit":
+        "A witness frees what is committed, although a data replica may lack it.";
+        caught by "a volume that does not serve after its leader was destroyed".
+    MirroredOmitsLeader, "mirrored-omits-leader":
+        "The mirrored index does not wait for the leader's own disk.";
+        caught by "a volume that does not serve after the leader lost power and the other data replica was destroyed".
+    MirroredOmitsNewReplica, "mirrored-omits-new-replica":
+        "A data voter is removed although its successor lacks entries that the witness has elided.";
+        caught by "a volume that does not serve after its leader was destroyed".
+    WitnessServesReads, "witness-serves-reads":
+        "A witness answers reads of snapshots like any follower.";
+        caught by "a snapshot that reads as zeros".
+    WitnessSurvivesSalvage, "witness-survives-salvage":
+        "A witness accepts to go on alone.";
+        caught by "a salvage that succeeds without the volume's data".
+    RenewsBesideWitness, "renews-beside-witness":
+        "A data replica without space discards its state while a witness relies on it.";
+        caught by "a voter beside a witness that has discarded its data".
+    WitnessForgetsTrims, "witness-forgets-trims":
+        "A trim leaves no tombstone in a witness's map.";
+        caught by "trimmed data that is back after a data replica caught up from the witness".
     LeaseKeptInHibernation, "lease-kept-in-hibernation":
         "A hibernating leader keeps its lease.";
         caught by "the lease of a paused leader, which overlaps its successor's term".

@@ -93,6 +93,7 @@ impl State {
                 let member = members.learners.remove(place.unwrap());
                 members.voters.push(member);
             }
+            MemberChange::Demote(_) => panic!("only a leader demotes"),
             MemberChange::Salvage(salvage) => {
                 (members.voters, members.learners) = (vec![salvage.survivor], Vec::new());
                 members.replica_last = salvage.replica_last;
@@ -194,6 +195,7 @@ impl State {
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
             Command::Repair(..) | Command::SetIscsiVolumes(_) | Command::KeepSpareSegments(_) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
+            Command::SetAloneVolumes(_) | Command::SetJoinedReplicas(_) => Ok(CommandReply::Done),
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);
                 if leader.is_none_or(|leader| leader.disk != id) {
@@ -285,6 +287,8 @@ impl State {
                     behind: Vec::new(),
                     backlogs: Vec::new(),
                     is_slowing_writes: false,
+                    mirrored: None,
+                    is_witness_full: false,
                     silent: Vec::new(),
                     spec,
                 }

@@ -121,7 +121,7 @@ impl History {
                     self.changes.push((index, blocks));
                 }
             }
-            EntryHeader::Command { .. } | EntryHeader::Reservations { .. } => {}
+            EntryHeader::Command { .. } | EntryHeader::Reservations { .. } | EntryHeader::Elided { .. } => {}
         }
     }
 

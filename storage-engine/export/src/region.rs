@@ -5,7 +5,7 @@
 //! fallbacks are, in order, the checkpoint of either anchor, the newest table that a scan of the index finds, and an
 //! empty disk. Whatever an older checkpoint lacks appears as a gap in the log or a checksum mismatch, and is reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
@@ -28,6 +28,8 @@ pub struct Region<'a> {
     pub(crate) checkpoint: Checkpoint,
     /// By group.
     pub replicas: BTreeMap<GroupId, Replica>,
+    /// The volumes of which it has only a witness. They are not among the replicas, because a witness lacks most of the data.
+    pub witnesses: BTreeSet<GroupId>,
     dropped: BTreeMap<GroupId, ReplicaId>,
     /// An anchor or the last checkpoint is damaged.
     pub is_checkpoint_damaged: bool,
@@ -96,6 +98,7 @@ impl<'a> Region<'a> {
         let mut region: Self = Self {
             source,
             replicas: replicas.collect(),
+            witnesses: BTreeSet::new(),
             dropped: checkpoint.dropped(),
             checkpoint,
             is_checkpoint_damaged,
@@ -113,6 +116,9 @@ impl<'a> Region<'a> {
                 }
             },
         )?;
+        let witnesses = region.replicas.iter().filter(|(_, replica)| replica.is_witness);
+        region.witnesses = witnesses.map(|(group, _)| *group).collect();
+        region.replicas.retain(|_, replica| !replica.is_witness);
         Ok(region)
     }
 

@@ -70,6 +70,7 @@ pub struct Replica {
     pub group: GroupId,
     /// Its number; 0 if the record of its creation is lost.
     pub id: ReplicaId,
+    pub(crate) is_witness: bool,
     pub(crate) state: State,
     /// The checkpoint has pages of its map.
     pub(crate) has_pages: bool,
@@ -111,6 +112,7 @@ impl Replica {
         Self {
             group,
             id,
+            is_witness: Membership::of(members).is_witness(id),
             state: State {
                 index: LOG_BASE,
                 term: LOG_BASE,
@@ -178,6 +180,7 @@ impl Replica {
                 },
             },
             has_pages: true,
+            is_witness: table.mirrored.is_some(),
             receiving: catching_up.and_then(|own| Some((own.transfer?.staged.mark.get(), false))),
             staged: catching_up.and_then(|own| own.transfer),
             floor: catching_up.and_then(|own| Some(own.floor?.index.get())),
@@ -196,6 +199,7 @@ impl Replica {
     }
 
     pub(crate) fn append(&mut self, index: u64, entry: Entry) {
+        self.is_witness |= EntryHeader::is_elided(&entry.header);
         if let Some(same) = self.entries.get_mut(&index).filter(|known| known.term == entry.term) {
             // An uncommitted entry that was written again: all behind it stays.
             *same = entry;
@@ -239,6 +243,7 @@ impl Replica {
 
     /// A received state is complete.
     pub(crate) fn install(&mut self, state: &VolumeState) {
+        self.is_witness |= state.is_witness(self.id);
         let is_whole: bool = self.receiving.take() == Some((state.index.get(), true));
         let entries: BTreeMap<u64, Entry> = std::mem::take(&mut self.entries);
         (self.is_end_in_doubt, self.replaced_from, self.floor) = (false, None, None);

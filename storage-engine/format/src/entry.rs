@@ -1,6 +1,8 @@
 //! The header of a replicated entry: what Raft's `Entry.data` holds, a disk frame's record holds, and a peer frame
 //! carries. The payload is never in it; it travels beside the header as `Bytes` and is written to the log once.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::history::Point;
 use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId, Term};
@@ -39,8 +41,9 @@ const OP_FILL: u8 = 9;
 const OP_RESERVATIONS: u8 = 10;
 const OP_KEEP: u8 = 11;
 const OP_REVERT: u8 = 12;
+const OP_ELIDED: u8 = 13;
 const OPS_KNOWN: &str = "1 write, 2 zero, 3 attach, 4 command, 5 members, 6 resize, 7 snapshot, \
-                         8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert";
+                         8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert, 13 elided";
 /// Flag of [`OP_ZERO`]: keep the range allocated.
 const FLAG_ALLOCATE: u16 = 1;
 /// Of an entry that takes or drops a recovery point. Earlier releases refuse it, instead of spending all snapshot ids.
@@ -146,6 +149,12 @@ pub enum EntryHeader {
         /// The snapshot to write back.
         target: SnapshotId,
     },
+    /// What a witness gets in place of a write, a trim or a fill that the data replicas have (RFC 0021). It is never proposed, and is
+    /// committed wherever it is found. No payload.
+    Elided {
+        /// Of a fill: the blocks by which it advances the fill position.
+        filled: Option<Range<u64>>,
+    },
 }
 
 impl EntryHeader {
@@ -171,6 +180,7 @@ impl EntryHeader {
             | Self::Reservations { .. }
             | Self::Keep { .. }
             | Self::Revert { .. }
+            | Self::Elided { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => 0,
         }
@@ -189,6 +199,7 @@ impl EntryHeader {
             | Self::Reservations { .. }
             | Self::Keep { .. }
             | Self::Revert { .. }
+            | Self::Elided { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => &[],
         }
@@ -201,7 +212,8 @@ impl EntryHeader {
         4 + match self {
             Self::Write { block_crcs, .. } | Self::Fill { block_crcs, .. } => 16 + 4 * block_crcs.len(),
             Self::Zero { .. } | Self::Attach { .. } => 24,
-            Self::Keep { .. } | Self::Revert { .. } => 16,
+            Self::Keep { .. } | Self::Revert { .. } | Self::Elided { filled: Some(_) } => 16,
+            Self::Elided { filled: None } => 0,
             Self::Command { block_crcs, .. } => 4 + 4 * block_crcs.len(),
             Self::Reservations { table, .. } => 8 + reservations::encoded_len(table),
             Self::Members { change } => change.encoded_len(),
@@ -272,16 +284,13 @@ impl EntryHeader {
                 put_op(buffer, OP_MEMBERS, 0);
                 change.encode_into(buffer);
             }
-            Self::Resize { size_blocks } => {
-                assert!((1..=LBA_END_MAX).contains(size_blocks), "a size of 1 to 2^51 blocks");
-                put_op(buffer, OP_RESIZE, 0);
-                buffer.put_u64_le(*size_blocks);
-            }
+            Self::Resize { size_blocks } => put_resize(buffer, *size_blocks),
             Self::SnapshotCreate { snapshot } => put_snapshots(buffer, OP_SNAPSHOT_CREATE, [*snapshot]),
             Self::SnapshotDelete { snapshot } => put_snapshots(buffer, OP_SNAPSHOT_DELETE, [*snapshot]),
             Self::Fill { lba, skip, block_crcs } => put_fill(buffer, *lba, *skip, block_crcs),
             Self::Keep { snapshot, point } => put_snapshots(buffer, OP_KEEP, [*snapshot, *point]),
             Self::Revert { snapshot, target } => put_snapshots(buffer, OP_REVERT, [*snapshot, *target]),
+            Self::Elided { filled } => put_elided(buffer, filled.as_ref()),
             Self::Reservations { epoch, table } => {
                 put_op(buffer, OP_RESERVATIONS, 0);
                 buffer.put_u64_le(epoch.0);
@@ -322,6 +331,7 @@ impl EntryHeader {
             View::Resize { size_blocks } => Self::Resize { size_blocks },
             View::SnapshotCreate { snapshot } => Self::SnapshotCreate { snapshot },
             View::SnapshotDelete { snapshot } => Self::SnapshotDelete { snapshot },
+            View::Elided(filled) => Self::Elided { filled },
             View::Keep(snapshot, point) => Self::Keep { snapshot, point },
             View::Revert(snapshot, target) => Self::Revert { snapshot, target },
             View::Fill { lba, skip, crcs } => Self::Fill {
@@ -335,6 +345,27 @@ impl EntryHeader {
     /// Whether an encoded header is that of [`Self::Members`], which Raft treats in its own way.
     pub fn is_members(header: &[u8]) -> bool {
         header.get(1) == Some(&OP_MEMBERS)
+    }
+
+    /// Whether an encoded header is that of [`Self::Elided`].
+    pub fn is_elided(header: &[u8]) -> bool {
+        header.get(1) == Some(&OP_ELIDED)
+    }
+
+    /// What a witness gets in place of an encoded header; `None` if the entry changes no block.
+    pub fn elide(header: &[u8]) -> Option<Bytes> {
+        const PLAIN: &[u8] = &[VERSION, OP_ELIDED, 0, 0];
+        match *header.get(1)? {
+            OP_WRITE | OP_ZERO => Some(Bytes::from_static(PLAIN)),
+            OP_FILL => match View::decode(header).ok()? {
+                View::Fill { lba, skip, crcs } => {
+                    let filled: Option<Range<u64>> = Some(lba.0..lba.0 + skip + u64::from(crcs.count()));
+                    Some(Self::Elided { filled }.encode())
+                }
+                _ => None,
+            },
+            _ => None,
+        }
     }
 }
 
@@ -382,6 +413,7 @@ enum View<'a> {
     },
     Keep(SnapshotId, SnapshotId),
     Revert(SnapshotId, SnapshotId),
+    Elided(Option<Range<u64>>),
 }
 
 impl<'a> View<'a> {
@@ -431,6 +463,7 @@ impl<'a> View<'a> {
             OP_KEEP => Self::Keep(take_snapshot(&mut reader)?, take_snapshot(&mut reader)?),
             OP_REVERT => Self::Revert(take_snapshot(&mut reader)?, take_snapshot(&mut reader)?),
             OP_FILL => Self::take_fill(&mut reader)?,
+            OP_ELIDED => Self::Elided(take_filled(&mut reader)?),
             _ => {
                 let (length, crcs) = take_command(&mut reader)?;
                 Self::Command { length, crcs }
@@ -535,6 +568,33 @@ fn put_fill(buffer: &mut BytesMut, lba: Lba, skip: u64, block_crcs: &[u32]) {
     put_crcs(buffer, block_crcs);
 }
 
+fn put_resize(buffer: &mut BytesMut, size_blocks: u64) {
+    assert!((1..=LBA_END_MAX).contains(&size_blocks), "a size of 1 to 2^51 blocks");
+    put_op(buffer, OP_RESIZE, 0);
+    buffer.put_u64_le(size_blocks);
+}
+
+fn put_elided(buffer: &mut BytesMut, filled: Option<&Range<u64>>) {
+    put_op(buffer, OP_ELIDED, 0);
+    if let Some(filled) = filled {
+        assert!(
+            !filled.is_empty() && filled.end <= LBA_END_MAX,
+            "a fill within the largest volume that gets on"
+        );
+        buffer.put_u64_le(filled.start);
+        buffer.put_u64_le(filled.end - filled.start);
+    }
+}
+
+fn take_filled(reader: &mut Reader<'_>) -> Result<Option<Range<u64>>, FormatError> {
+    if reader.remaining() == 0 {
+        return Ok(None);
+    }
+    let (first, blocks): (u64, u64) = (reader.u64("first block")?, reader.u64("block count")?);
+    check_range(reader, Lba(first), blocks)?;
+    Ok(Some(first..first + blocks))
+}
+
 fn put_crcs(buffer: &mut BytesMut, crcs: &[u32]) {
     for crc in crcs {
         buffer.put_u32_le(*crc);
@@ -553,7 +613,7 @@ fn take_op(reader: &mut Reader<'_>) -> Result<(u8, u16), FormatError> {
         });
     }
     let op = reader.u8("operation")?;
-    if !(OP_WRITE..=OP_REVERT).contains(&op) {
+    if !(OP_WRITE..=OP_ELIDED).contains(&op) {
         return Err(reader.unknown("operation", u64::from(op), OPS_KNOWN));
     }
     let flags = reader.u16("flags")?;

@@ -14,7 +14,7 @@ use crate::base::{BASE_BYTES, Base, put_base, take_base};
 use crate::checksum::{crc32c, crc32c_append};
 use crate::entry::{BlockCrcs, HEADER_BYTES_MAX};
 use crate::error::FormatError;
-use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member};
+use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member, has_witness};
 use crate::portion::{PORTION_BYTES_MAX, Portion};
 use crate::sealed_block::aligned;
 use crate::volume_state::VolumeState;
@@ -48,6 +48,8 @@ const RECORD_STAGE_DONE: u8 = 17;
 const RECORD_MOVED: u8 = 20;
 const RECORDS_KNOWN: &str = "1 entry, 2 hard state, 4 group dropped, 5 group created, 15 stage begin, 16 stage blocks, \
     17 stage done, 20 moved";
+/// Of a record that names a witness. Earlier releases refuse it.
+const FLAG_WITNESS: u8 = 1;
 /// Kind, flags and length in front of each record.
 const RECORD_HEAD_BYTES: usize = 4;
 const ENTRY_FIXED_BYTES: usize = 32;
@@ -199,6 +201,15 @@ impl FrameRecord {
             }
     }
 
+    fn flags(&self) -> u8 {
+        FLAG_WITNESS
+            * u8::from(match self {
+                Self::GroupCreated { members, .. } => has_witness(members),
+                Self::StageDone { state, .. } => has_witness(state.voters.iter().chain(&state.learners)),
+                _ => false,
+            })
+    }
+
     const fn kind(&self) -> u8 {
         match self {
             Self::Entry { .. } => RECORD_ENTRY,
@@ -218,7 +229,7 @@ impl FrameRecord {
     )]
     fn encode_into(&self, buffer: &mut BytesMut) {
         buffer.put_u8(self.kind());
-        buffer.put_u8(0); // flags
+        buffer.put_u8(self.flags());
         buffer.put_u16_le((self.encoded_len() - RECORD_HEAD_BYTES) as u16);
         match self {
             Self::Entry {
@@ -525,19 +536,19 @@ fn take_records(reader: &mut Reader<'_>, bytes: &Bytes, payload_blocks: u32) -> 
     for _ in 0..count {
         let kind = inner.u8("kind")?;
         let flags = inner.u8("flags")?;
-        if flags != 0 {
-            return Err(inner.unknown("flags", u64::from(flags), "none"));
+        if flags & !FLAG_WITNESS != 0 {
+            return Err(inner.unknown("flags", u64::from(flags), "1 witness"));
         }
         let length = usize::from(inner.u16("length")?);
         let body_at = start + inner.position();
         let mut body = Reader::new(RECORD, inner.take("record", length)?);
-        records.push(take_record(
-            &mut body,
-            kind,
-            &bytes.slice(body_at..body_at + length),
-            payload_blocks,
-        )?);
+        let record: FrameRecord =
+            take_record(&mut body, kind, &bytes.slice(body_at..body_at + length), payload_blocks)?;
         body.end()?;
+        if flags != record.flags() {
+            return Err(inner.contradiction("flags", flags.into(), "the members", record.flags().into()));
+        }
+        records.push(record);
     }
     inner.end()?;
     Ok(records)

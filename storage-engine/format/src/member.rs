@@ -15,7 +15,22 @@ const CHANGE_ADD_LEARNER: u8 = 1;
 const CHANGE_PROMOTE: u8 = 2;
 const CHANGE_REMOVE: u8 = 3;
 const CHANGE_SALVAGE: u8 = 4;
-const CHANGES_KNOWN: &str = "1 add learner, 2 promote, 3 remove, 4 salvage";
+/// As [`CHANGE_ADD_LEARNER`], so that earlier releases refuse it instead of misreading the member.
+const CHANGE_ADD_WITNESS: u8 = 5;
+const CHANGE_DEMOTE: u8 = 6;
+const CHANGES_KNOWN: &str = "1 add learner, 2 promote, 3 remove, 4 salvage, 5 add witness, 6 demote";
+/// In the encoded number of a member. Whatever stores such a member also has a flag that earlier releases refuse.
+const WITNESS_BIT: u64 = 1 << 63;
+
+/// What a member stores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum MemberKind {
+    /// The whole volume.
+    #[default]
+    Data,
+    /// Only what a data replica lacks (RFC 0021).
+    Witness,
+}
 
 /// A member of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,21 +41,56 @@ pub struct Member {
     pub node: NodeId,
     /// The disk, and with it the core, that it is on.
     pub disk: DiskId,
+    /// What it stores. It never changes.
+    pub kind: MemberKind,
+}
+
+/// Whether one of these is a witness.
+pub fn has_witness<'a>(members: impl IntoIterator<Item = &'a Member>) -> bool {
+    members.into_iter().any(Member::is_witness)
 }
 
 impl Member {
+    /// A member that stores the whole volume.
+    pub const fn data(replica: ReplicaId, node: NodeId, disk: DiskId) -> Self {
+        Self {
+            replica,
+            node,
+            disk,
+            kind: MemberKind::Data,
+        }
+    }
+
+    /// Whether it stores only what a data replica lacks.
+    pub const fn is_witness(&self) -> bool {
+        matches!(self.kind, MemberKind::Witness)
+    }
+
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
-        buffer.put_u64_le(self.replica.0);
+        assert!(self.replica.0 < WITNESS_BIT, "a replica's number has 63 bits");
+        buffer.put_u64_le(self.replica.0 | (WITNESS_BIT * u64::from(self.is_witness())));
         buffer.put_slice(&self.node.to_bytes());
         buffer.put_slice(&self.disk.to_bytes());
     }
 
     pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        let number: u64 = reader.u64("replica")?;
         Ok(Self {
-            replica: ReplicaId(reader.u64("replica")?),
+            replica: ReplicaId(number & !WITNESS_BIT),
+            kind: match number & WITNESS_BIT {
+                0 => MemberKind::Data,
+                _ => MemberKind::Witness,
+            },
             node: reader.node("node")?,
             disk: reader.disk("disk")?,
         })
+    }
+
+    fn take_of(kind: MemberKind, reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        match Self::take(reader)? {
+            member if member.kind == kind => Ok(member),
+            member => Err(reader.contradiction("kind of member", member.kind as u64, "the change", kind as u64)),
+        }
     }
 }
 
@@ -66,6 +116,8 @@ pub enum MemberChange {
     Remove(ReplicaId),
     /// All members but one are removed, without a quorum.
     Salvage(Salvage),
+    /// A voter of a group with a witness becomes a learner again.
+    Demote(ReplicaId),
 }
 
 impl MemberChange {
@@ -74,7 +126,7 @@ impl MemberChange {
         match self {
             Self::AddLearner(member) => member.replica,
             Self::Salvage(salvage) => salvage.survivor.replica,
-            Self::Promote(replica) | Self::Remove(replica) => *replica,
+            Self::Promote(replica) | Self::Remove(replica) | Self::Demote(replica) => *replica,
         }
     }
 
@@ -82,7 +134,7 @@ impl MemberChange {
         1 + match self {
             Self::AddLearner(_) => MEMBER_BYTES,
             Self::Salvage(_) => MEMBER_BYTES + 9,
-            Self::Promote(_) | Self::Remove(_) => 8,
+            Self::Promote(_) | Self::Remove(_) | Self::Demote(_) => 8,
         }
     }
 
@@ -92,7 +144,10 @@ impl MemberChange {
         assert!(self.replica().0 != 0, "a change of a replica that has a number");
         match self {
             Self::AddLearner(member) => {
-                buffer.put_u8(CHANGE_ADD_LEARNER);
+                buffer.put_u8(match member.kind {
+                    MemberKind::Data => CHANGE_ADD_LEARNER,
+                    MemberKind::Witness => CHANGE_ADD_WITNESS,
+                });
                 member.encode_into(buffer);
             }
             Self::Promote(replica) => {
@@ -101,6 +156,10 @@ impl MemberChange {
             }
             Self::Remove(replica) => {
                 buffer.put_u8(CHANGE_REMOVE);
+                buffer.put_u64_le(replica.0);
+            }
+            Self::Demote(replica) => {
+                buffer.put_u8(CHANGE_DEMOTE);
                 buffer.put_u64_le(replica.0);
             }
             Self::Salvage(salvage) => {
@@ -114,7 +173,9 @@ impl MemberChange {
 
     pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         let change = match reader.u8("change of members")? {
-            CHANGE_ADD_LEARNER => Self::AddLearner(Member::take(reader)?),
+            CHANGE_ADD_LEARNER => Self::AddLearner(Member::take_of(MemberKind::Data, reader)?),
+            CHANGE_ADD_WITNESS => Self::AddLearner(Member::take_of(MemberKind::Witness, reader)?),
+            CHANGE_DEMOTE => Self::Demote(ReplicaId(reader.u64("replica")?)),
             CHANGE_PROMOTE => Self::Promote(ReplicaId(reader.u64("replica")?)),
             CHANGE_REMOVE => Self::Remove(ReplicaId(reader.u64("replica")?)),
             CHANGE_SALVAGE => Self::Salvage(Salvage {

@@ -89,6 +89,8 @@ pub struct RaftMessage {
     pub log_term: Term,
     pub index: LogIndex,
     pub commit: LogIndex,
+    /// In a leader's message to a witness: the term of the mirrored entry, whose index is in `reject_hint`. In a data replica's
+    /// heartbeat response: 1 if it asks to be demoted.
     pub commit_term: Term,
     pub reject: bool,
     pub reject_hint: LogIndex,

@@ -13,10 +13,10 @@ use crate::directory::Directory;
 use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::lost::{self, LostReplica};
-use crate::member::{MEMBERS_MAX, Member};
+use crate::member::{MEMBERS_MAX, Member, has_witness};
 use crate::page::{LeafKey, U48_END};
 use crate::reservations;
-use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp};
+use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp, put_optional_entry, take_optional_entry};
 use crate::volume_state::VolumeState;
 use crate::wire::Reader;
 
@@ -31,6 +31,8 @@ const VERSION_WITH_DIRECTORY: u16 = 3;
 const FLAG_CATCHING_UP: u16 = 1;
 /// In any version: the list of [lost blocks](crate::lost) follows that one. Earlier releases refuse it.
 const FLAG_LOST: u16 = 2;
+/// In any version: a group has a witness, and each group ends with its mirrored entry. Earlier releases refuse it.
+const FLAG_WITNESS: u16 = 4;
 /// In the place of a group's count of snapshots: its reservations come first.
 const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
 /// Before that count, if the group has a recovery point or a revert. Earlier releases refuse it, instead of misreading those.
@@ -121,6 +123,8 @@ pub struct TableGroup {
     pub kept: Vec<KeptEntry>,
     /// The entry behind which the meta group's log was cut, with the members there: the kept entries follow it.
     pub cut: Option<VolumeState>,
+    /// If the replica is a witness: the entry up to which the data replicas have everything. Its map has only what came later.
+    pub mirrored: Option<EntryId>,
 }
 
 /// What a replica must not forget.
@@ -216,8 +220,11 @@ impl Table {
             None => VERSION,
         };
         buffer.put_u16_le(version);
+        let has_witness: bool = self.groups.iter().any(TableGroup::has_witness);
         buffer.put_u16_le(
-            FLAG_CATCHING_UP * u16::from(!self.catching_up.is_empty()) + FLAG_LOST * u16::from(!self.lost.is_empty()),
+            FLAG_CATCHING_UP * u16::from(!self.catching_up.is_empty())
+                + FLAG_LOST * u16::from(!self.lost.is_empty())
+                + FLAG_WITNESS * u16::from(has_witness),
         );
         if !self.catching_up.is_empty() {
             put_count(buffer, self.catching_up.len());
@@ -234,6 +241,9 @@ impl Table {
             if version != VERSION {
                 buffer.put_u8(u8::from(group.cut.is_some()));
                 group.cut.iter().for_each(|cut| cut.encode_into(buffer));
+            }
+            if has_witness {
+                put_optional_entry(buffer, group.mirrored);
             }
         }
         put_count(buffer, self.dropped.len());
@@ -290,15 +300,23 @@ impl Table {
         let earlier: Option<u16> = [VERSION, VERSION_WITH_CUTS].into_iter().find(is_found);
         let version: u16 = earlier.unwrap_or(VERSION_WITH_DIRECTORY);
         reader.version(version)?;
-        let (catching_up, lost): (Vec<CatchingUp>, Vec<LostReplica>) = take_flagged(reader)?;
+        let flags: u16 = reader.u16("flags")?;
+        let (catching_up, lost): (Vec<CatchingUp>, Vec<LostReplica>) = take_flagged(reader, flags)?;
         let next_sequence = reader.u64("sequence")?;
         let groups = take_list(reader, "group count", 100, |reader| {
             let mut group: TableGroup = TableGroup::take(reader, bytes)?;
             if version != VERSION && reader.bool("whether the log was cut")? {
                 group.cut = Some(VolumeState::take(reader)?);
             }
+            if flags & FLAG_WITNESS != 0 {
+                group.mirrored = take_optional_entry(reader, "whether it is a witness")?;
+            }
             Ok(group)
         })?;
+        let has_witness: bool = groups.iter().any(TableGroup::has_witness);
+        if has_witness != (flags & FLAG_WITNESS != 0) {
+            return Err(reader.contradiction("flags", flags.into(), "the members", (flags ^ FLAG_WITNESS).into()));
+        }
         if version == VERSION_WITH_CUTS && groups.iter().all(|group| group.cut.is_none()) {
             return Err(reader.out_of_range("count of cut logs", 0, "at least 1 in version 2"));
         }
@@ -335,11 +353,10 @@ impl Table {
     }
 }
 
-/// The flags, and the lists that they announce.
-fn take_flagged(reader: &mut Reader<'_>) -> Result<(Vec<CatchingUp>, Vec<LostReplica>), FormatError> {
-    let flags: u16 = reader.u16("flags")?;
-    if flags & !(FLAG_CATCHING_UP | FLAG_LOST) != 0 {
-        return Err(reader.unknown("flags", flags.into(), "1 replicas catch up, 2 lost blocks"));
+/// The lists that the flags announce.
+fn take_flagged(reader: &mut Reader<'_>, flags: u16) -> Result<(Vec<CatchingUp>, Vec<LostReplica>), FormatError> {
+    if flags & !(FLAG_CATCHING_UP | FLAG_LOST | FLAG_WITNESS) != 0 {
+        return Err(reader.unknown("flags", flags.into(), "1 replicas catch up, 2 lost blocks, 4 witnesses"));
     }
     let (mut catching_up, mut lost): (Vec<CatchingUp>, Vec<LostReplica>) = Default::default();
     if flags & FLAG_CATCHING_UP != 0 {
@@ -457,6 +474,10 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, FormatError> {
 }
 
 impl TableGroup {
+    fn has_witness(&self) -> bool {
+        self.mirrored.is_some() || has_witness(self.created_members.iter().chain(&self.voters).chain(&self.learners))
+    }
+
     fn encode_into(&self, buffer: &mut BytesMut) {
         for field in [
             self.group.0,
@@ -561,6 +582,7 @@ impl TableGroup {
             snapshots: take_snapshots(reader, holder)?,
             kept: take_list(reader, "count of kept entries", 28, |reader| take_kept(reader, bytes))?,
             cut: None,
+            mirrored: None,
         })
     }
 }

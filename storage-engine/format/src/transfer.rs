@@ -128,11 +128,7 @@ impl Prefix {
 impl CatchingUp {
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
         buffer.put_u64_le(self.group.0);
-        buffer.put_u8(u8::from(self.floor.is_some()));
-        if let Some(EntryId { index, term }) = self.floor {
-            buffer.put_u64_le(index.0);
-            buffer.put_u64_le(term.0);
-        }
+        put_optional_entry(buffer, self.floor);
         buffer.put_u8(u8::from(self.transfer.is_some()));
         self.transfer.iter().for_each(|transfer| transfer.encode_into(buffer));
     }
@@ -140,15 +136,27 @@ impl CatchingUp {
     pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         Ok(Self {
             group: GroupId(reader.u64("group")?),
-            floor: take_optional(reader, "whether there is a floor", |reader| {
-                Ok(EntryId {
-                    index: LogIndex(reader.u64("index of the floor")?),
-                    term: Term(reader.u64("term of the floor")?),
-                })
-            })?,
+            floor: take_optional_entry(reader, "whether there is a floor")?,
             transfer: take_optional(reader, "whether there is a transfer", Transfer::take)?,
         })
     }
+}
+
+pub(crate) fn put_optional_entry(buffer: &mut BytesMut, entry: Option<EntryId>) {
+    buffer.put_u8(u8::from(entry.is_some()));
+    if let Some(EntryId { index, term }) = entry {
+        buffer.put_u64_le(index.0);
+        buffer.put_u64_le(term.0);
+    }
+}
+
+pub(crate) fn take_optional_entry(reader: &mut Reader<'_>, flag: &'static str) -> Result<Option<EntryId>, FormatError> {
+    take_optional(reader, flag, |reader| {
+        Ok(EntryId {
+            index: LogIndex(reader.u64("index of the entry")?),
+            term: Term(reader.u64("term of the entry")?),
+        })
+    })
 }
 
 fn take_optional<T>(

@@ -80,6 +80,12 @@ impl VolumeState {
         members.any(|member| member.replica == replica)
     }
 
+    /// Whether the replica is a member that is a witness.
+    pub fn is_witness(&self, replica: ReplicaId) -> bool {
+        let mut members = self.voters.iter().chain(&self.learners);
+        members.any(|member| member.replica == replica && member.is_witness())
+    }
+
     pub(crate) const fn encoded_len(&self) -> usize {
         let members = MEMBER_BYTES * (self.voters.len() + self.learners.len());
         let table: usize = match self.reservations.as_slice() {

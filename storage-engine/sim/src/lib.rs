@@ -31,4 +31,5 @@ pub mod scenario;
 pub mod shrink;
 pub mod trace;
 pub mod wire;
+pub mod witness;
 pub mod workload;

@@ -323,12 +323,13 @@ impl Workload {
         }
     }
 
-    /// An acknowledged write is on the media of a majority.
+    /// The payload of an acknowledged write is on the media of a majority.
     fn check_durable(&self, cluster: &Cluster, sectors: &Range<u64>, stamp: u64) {
         if stamp == 0 {
             return;
         }
-        let needed = (self.spec.members.len() / 2 + 1).saturating_sub(self.liars);
+        let is_demoted: bool = cluster.has_had_one_voter(self.spec.group);
+        let needed = (self.spec.members.len() / 2 + 1).saturating_sub(self.liars + usize::from(is_demoted));
         for value in [stamp, stamp + (sectors.end - sectors.start) - 1] {
             let copies = cluster.durable_copies(value);
             assert!(

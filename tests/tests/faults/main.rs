@@ -34,3 +34,4 @@ mod salvage;
 mod salvaged_clones;
 mod scene;
 mod scrub;
+mod witness;

@@ -29,6 +29,7 @@ fn examples_on_nodes_print_what_their_pages_show() -> Result<()> {
     site.machine.run("truncate -s 128M /var/lib/cairn/a-new.img")?;
     example::run("operations/replace-disk.md", &site.machine)?;
     replica_count(&site)?;
+    witness(&site)?;
     troubleshooting(&mut site)?;
     shutdown(&mut site)?;
     addresses(&mut site)?;
@@ -70,6 +71,11 @@ fn replica_count(site: &Site) -> Result<()> {
     })?;
     site.delete(&["db-0", "db-1", "db-2"])?;
     machine.run("cairn node return b").map(drop)
+}
+
+fn witness(site: &Site) -> Result<()> {
+    example::run("operations/witness.md", &site.machine)?;
+    site.delete(&["ledger"])
 }
 
 fn troubleshooting(site: &mut Site) -> Result<()> {

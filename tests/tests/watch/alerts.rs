@@ -28,6 +28,8 @@ const NOT_MADE: [&str; 8] = [
     "NodesExpire",
     "SnapshotsOverdue",
 ];
+/// [`a_witness_that_fills_raises_alerts_and_does_what_its_setting_says`] makes these.
+const OF_WITNESSES: [&str; 3] = ["WitnessFilling", "WitnessFull", "OneCopy"];
 /// Engines tell of these after minutes and after hours.
 const NOT_IN_STATUS: [&str; 4] = [
     "AvailabilityBudgetBurn",
@@ -215,6 +217,57 @@ impl Trial {
         self.lose_quorum()
     }
 
+    /// A replica is offline, and more is written than the small disk's witness can hold.
+    fn fill_witness(&mut self) -> Result<()> {
+        stalls::ok(|| {
+            self.cluster
+                .cairn()
+                .args("volume create w --size 400MiB --replicas 2".split(' '))
+        })?;
+        let mut client: Client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "w")?;
+        client.write(0, &[1; 4096])?;
+        self.has_never_fired(&OF_WITNESSES)?;
+        self.cluster.engines[1].kill()?;
+        let data: Vec<u8> = vec![3; 1 << 20];
+        let mut next: u64 = 0;
+        let mut waits: bool = false;
+        // Writes a few MiB, one after the other, without waiting for one that does not return.
+        let mut write = |_: &mut Cluster| {
+            for _ in 0..8 {
+                if !waits && next < FILLED_MIB {
+                    client.send(Command::Write, 0, next << 20, 1 << 20, &data)?;
+                    (next, waits) = (next + 1, true);
+                }
+                if let Some(reply) = client.receive_within(Duration::from_millis(200))? {
+                    assert_eq!(reply.error, 0, "a write failed");
+                    waits = false;
+                }
+            }
+            Ok((next, waits))
+        };
+        self.fires(&["WitnessFilling", "WitnessFull"], |cluster| write(cluster).map(drop))?;
+        self.has_never_fired(&["OneCopy"])?;
+        self.cluster.json(&["volume", "set", "w", "--witness-full", "alone"])?;
+        self.fires(&["OneCopy"], |cluster| write(cluster).map(drop))?;
+        wait::until("all is written", TIMEOUT, || {
+            ensure!(write(&mut self.cluster)? == (FILLED_MIB, false), "not yet");
+            Ok(())
+        })?;
+        self.cluster.start_engines()?;
+        wait::until("it has two copies again", TIMEOUT, || {
+            let told: BTreeSet<String> = problems(&self.cluster)?;
+            let is_over: bool = OF_WITNESSES.iter().all(|id| !told.contains(*id));
+            ensure!(is_over && self.cluster.volume("w")?["health"] == "healthy", "{told:?}");
+            Ok(())
+        })?;
+        self.cluster.engines[0].kill()?;
+        let mut client: Client = Client::connect(&self.cluster.engines[1].nbd_tcp(), "w")?;
+        for mib in [0, FILLED_MIB / 2, FILLED_MIB - 1] {
+            ensure!(client.read(mib << 20, 1 << 20)? == data, "MiB {mib} differs");
+        }
+        Ok(())
+    }
+
     fn lose_quorum(&mut self) -> Result<()> {
         self.cluster.engines[SMALL].kill()?;
         self.cluster.engines[1].kill()?;
@@ -266,11 +319,32 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
         .into_iter()
         .flatten()
         .filter_map(|rule| rule["alert"].as_str()?.strip_prefix("Cairn"));
-    let left: Vec<&str> = names.filter(|id| !trial.fired.contains(*id)).collect();
+    let left: Vec<&str> = names
+        .filter(|id| !trial.fired.contains(*id) && !OF_WITNESSES.contains(id))
+        .collect();
     println!(
         "{} alerts fired for their faults; not made: {left:?}",
         trial.fired.len()
     );
     ensure!(left == NOT_MADE, "no fault is made for {left:?}");
     Ok(())
+}
+
+#[test]
+fn a_witness_that_fills_raises_alerts_and_does_what_its_setting_says() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        pools: vec!["default", "default", "witness"],
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    for index in 0..3 {
+        cluster.format(index, if index == SMALL { 256 << 20 } else { 768 << 20 })?;
+    }
+    cluster.found_formatted()?;
+    let mut trial: Trial = Trial {
+        prometheus: Prometheus::start(&named_file("CAIRN_PROMETHEUS")?, &cluster, true)?,
+        cluster,
+        fired: BTreeSet::new(),
+    };
+    trial.fill_witness().with_context(|| trial.cluster.story())
 }

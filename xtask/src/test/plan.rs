@@ -55,7 +55,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 70),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 74),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),
@@ -76,6 +76,7 @@ pub(super) const CHECKS: &[Check] = &[
     deterministic(Rest, Part::Sim, "simulation of lost blocks", Simulator(&["--lost", "--seeds", "44", "--also", "100361,200109,200256,200389,201054,501384"])),
     deterministic(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100"])),
     deterministic(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089"])),
+    deterministic(Rest, Part::Sim, "simulation of witnesses", Simulator(&["--witness", "--seeds", "161", "--also", "243,260,265,295,378,500,1069,1188,1460,2020,2660,5268,7556"])),
     deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 306)),
     deterministic(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     deterministic(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),
@@ -90,7 +91,7 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Upgrade, "upgrade from the previous release", "upgrade", 5)
         .needs(&[Need::Clients, Need::Initiators, Need::PreviousRelease]).reads(&[]),
-    suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
+    suite(Rest, Part::Watch, "dashboard and alerts", "watch", 6)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER).reads(&[]),
     check(Rest, Part::Lifecycle, "the model of volumes", Program(LIFECYCLE, LIFECYCLE_SEEDS))

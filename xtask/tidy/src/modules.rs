@@ -44,6 +44,7 @@ const CATALOGUE_ROWS: Rows = &[
         "policy",
         "rebuilds",
         "remains",
+        "shape",
         "sharing",
     ],
     &["records", "table"],

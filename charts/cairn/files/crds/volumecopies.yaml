@@ -90,7 +90,7 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 replicas:
-                  description: "Their replica count: 1, 3 or 5. The default is the primary's."
+                  description: "Their replica count: 1, 2, 3 or 5. The default is the primary's."
                   maximum: 5.0
                   minimum: 1.0
                   nullable: true

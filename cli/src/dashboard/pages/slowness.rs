@@ -44,7 +44,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
     }
     for disk in scene.disks() {
         if let Some(shortage) = disk.status.shortage()
-            && volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id)
+            && volume.data_replicas().any(|replica| replica.disk_id == disk.disk_id)
         {
             let sentence: String = format!(
                 "Its disk on node {} is {shortage}: writes wait until garbage collection frees space.",
@@ -77,7 +77,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
     }
     let is_node = |name: &&String| scene.look.cluster.nodes.iter().any(|node| node.name == **name);
     if let Some((user, leader)) = volume.attached_to.as_ref().filter(is_node).zip(volume.leader.as_ref())
-        && volume.replicas.iter().all(|replica| replica.node != *user)
+        && volume.data_replicas().all(|replica| replica.node != *user)
     {
         let sentence: String =
             format!("It is used on node {user}, which has no replica: each request crosses the network to {leader}.");
@@ -91,7 +91,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
 
 /// A write waits for the leader's disk, and for the slowest of the quickest majority.
 fn deciding_disk<'a>(scene: &Scene<'_>, volume: &'a VolumeView) -> Option<(f64, &'a ReplicaView)> {
-    let answering = volume.replicas.iter().filter(|replica| replica.answering);
+    let answering = volume.data_replicas().filter(|replica| replica.answering);
     let mut disks: Vec<(f64, &ReplicaView)> = answering
         .filter_map(|replica| Some((scene.disk_latency(&replica.disk_id)?, replica)))
         .collect();

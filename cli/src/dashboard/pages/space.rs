@@ -121,7 +121,7 @@ fn pool(scene: &Scene<'_>, name: Option<&str>, history: &BTreeMap<String, Vec<Sp
         .iter()
         .filter(|volume| volume.pool.as_deref() == name);
     let promised: u64 = volumes
-        .map(|volume| volume.size_bytes * volume.replicas.len() as u64)
+        .map(|volume| volume.size_bytes * volume.data_replicas().count() as u64)
         .fold(0, u64::saturating_add);
     let known: Vec<(&[SpaceSample], u64)> = disks
         .iter()

@@ -206,7 +206,7 @@ async fn candidates(peers: Arc<Peers>, volume: String) -> Result<Candidates, Sta
     let holder: &str = volume.attached_to.strip_prefix(FILE_SERVER_PREFIX).unwrap_or_default();
     let names = [holder, &volume.leader]
         .into_iter()
-        .chain(volume.replicas.iter().map(|replica| replica.node.as_str()));
+        .chain(volume.data_replicas().map(|replica| replica.node.as_str()));
     let preferred: Vec<Peer> = names
         .filter_map(|name| nodes.iter().find(|node| node.name == name).cloned())
         .collect();

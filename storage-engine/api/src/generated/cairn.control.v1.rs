@@ -616,7 +616,7 @@ pub struct CreateVolumeRequest {
     /// A multiple of 4096. A clone may use 0 for the size of its source.
     #[prost(uint64, tag = "2")]
     pub size_bytes: u64,
-    /// Replica count: 1, 3 or 5. A clone must use its source's count, or 0 to inherit that count.
+    /// Replica count: 1, 2, 3 or 5. Two replicas have a witness. A clone must use its source's count, or 0 to inherit that count.
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
     /// Amount of data in `source_backup`. The request fails unless every replica has this much free space.
@@ -799,6 +799,9 @@ pub struct Replica {
     /// Node name.
     #[prost(string, tag = "72")]
     pub node: ::prost::alloc::string::String,
+    /// It is the witness of a volume with two replicas: it votes, and stores only what one of them lacks.
+    #[prost(bool, tag = "73")]
+    pub witness: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -893,6 +896,12 @@ pub struct ReplicaStatus {
     /// Absent if no blocks are lost.
     #[prost(message, optional, tag = "126")]
     pub lost: ::core::option::Option<LostBlocks>,
+    /// Leader only: writes are waiting, because a replica is missing and the witness is full.
+    #[prost(bool, tag = "127")]
+    pub witness_full: bool,
+    /// Leader only: the volume has a witness, and only one replica with its data votes.
+    #[prost(bool, tag = "128")]
+    pub one_copy: bool,
 }
 /// Corrupt blocks that no replica could supply. Reads of these blocks fail until they are repaired, overwritten or
 /// trimmed.
@@ -1175,6 +1184,12 @@ pub struct Volume {
     /// The sessions of its export. Set only by GetVolume.
     #[prost(message, repeated, tag = "112")]
     pub iscsi_sessions: ::prost::alloc::vec::Vec<IscsiSession>,
+    /// Writes are waiting, because a replica is missing and the witness is full.
+    #[prost(bool, tag = "113")]
+    pub witness_full: bool,
+    /// The volume has gone on without its second replica, so losing the leader's disk would lose data.
+    #[prost(bool, tag = "114")]
+    pub one_copy: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1315,7 +1330,7 @@ pub struct ResizeVolumeRequest {
 pub struct SetReplicasRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// New replica count: 1, 3 or 5.
+    /// New replica count: 1, 2, 3 or 5.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
     #[prost(enumeration = "Actor", tag = "3")]

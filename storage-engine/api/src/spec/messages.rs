@@ -16,7 +16,7 @@ impl From<&Volume> for VolumeSpec {
             size_bytes: Some(volume.size_bytes),
             pool: Some(pool.clone()),
             // An even number is one on its way to another.
-            replicas: Some(volume.replicas_wanted | 1),
+            replicas: Some(volume.replica_count()),
             spread: Some(volume.strict_spread),
             encrypted: Some(volume.encryption.is_some()),
             key_name: Some(volume.encryption.clone().unwrap_or_default().key_name),

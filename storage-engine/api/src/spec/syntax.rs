@@ -48,7 +48,7 @@ syntax! {
     /// Bytes, in whole blocks.
     Size("SIZE"): u64 = size, u64::to_string;
     /// A replica count.
-    Replicas("COUNT"): u32 = |text| one_of(text, &[1, 3, 5], "a volume has 1, 3 or 5 replicas"), u32::to_string;
+    Replicas("COUNT"): u32 = |text| one_of(text, &[1, 2, 3, 5], "a volume has 1, 2, 3 or 5 replicas"), u32::to_string;
     /// Bytes in a sector.
     SectorSize("BYTES"): u32 = |text| one_of(text, &[512, 4096], "a sector has 512 or 4096 bytes"), u32::to_string;
     /// The name of something that the engines look up, or empty.
@@ -62,6 +62,8 @@ syntax! {
     /// Whether a replica follows the client.
     Locality("preferred|follow"): bool =
         |text| either(text, ["preferred", "follow"]), |follows| word(*follows, ["preferred", "follow"]);
+    /// Whether a volume goes on with one copy when its witness is full.
+    WitnessFull("wait|alone"): bool = |text| either(text, ["wait", "alone"]), |is_alone| word(*is_alone, ["wait", "alone"]);
     /// An IOPS limit, or none.
     Iops("COUNT"): Option<u64> = iops, |limit| or_word(*limit, NONE);
     /// A limit in bytes per second, or none.

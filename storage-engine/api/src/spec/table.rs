@@ -12,7 +12,7 @@ use super::Setting;
 use super::Storage::{Label, Record};
 use super::syntax::{
     Bandwidth, Burst, Iops, Locality, Name, Period, Rate, Replicas, Retention, SectorSize, Size, Spread, Switch,
-    Syntax, Zones,
+    Syntax, WitnessFull, Zones,
 };
 
 macro_rules! settings {
@@ -52,8 +52,10 @@ settings! {
     size_bytes: Size = "size", None, By("cairn volume resize"), Always, Record, Absent;
     /// The pool to place the replicas in.
     pool: Name = "pool", Some("default"), By("cairn volume move"), Placement, Record, Mutable("pool");
-    /// Replica count, each on a different node: 1, 3 or 5; the volume is available while it has a quorum.
+    /// Replica count, each on a different node: 1, 2, 3 or 5; two replicas also need a third node for their witness.
     replicas: Replicas = "replicas", Some("3"), By("cairn volume replicas"), Placement, Record, Mutable("replicas");
+    /// With two replicas, when one is offline and the witness is full: writes `wait`, or go on `alone` with one copy.
+    witness_full: WitnessFull = "witness-full", Some("wait"), InPlace, Always, Label, Mutable("witnessFull");
     /// How replicas are spread across zones, or across racks if there is only one zone: `best` effort, or `strict`, which fails or
     /// waits rather than let the quorum depend on one of them.
     spread: Spread = "spread", Some("best"), InPlace, Placement, Record, Mutable("spread");

@@ -54,7 +54,7 @@ fn a_request_refuses_what_a_stored_specification_skips() {
             "colour=red",
             "'colour' is not a setting of a volume: choose from size, pool",
         ),
-        ("replicas=2", "replicas is '2': a volume has 1, 3 or 5"),
+        ("replicas=4", "replicas is '4': a volume has 1, 2, 3 or 5"),
         ("bin=366d", "at most 365d"),
         ("label:cairn.storage/copy=x", "is not a setting"),
     ] {

@@ -77,9 +77,12 @@ fn memory_warning(manifest: &Manifest) -> Option<String> {
     })
 }
 
-/// An even number is one on its way to another.
+/// Without a witness, an even number is one on its way to another.
 pub(crate) fn replicas_of(volume: &api::Volume) -> u32 {
-    u32::try_from(volume.replicas.len() | 1).unwrap_or(5).min(5)
+    match volume.replicas_wanted {
+        2 => 2,
+        _ => u32::try_from(volume.replicas.len() | 1).unwrap_or(5).min(5),
+    }
 }
 
 /// A volume gets a new id each time it falls asleep. Its backups keep the first one.

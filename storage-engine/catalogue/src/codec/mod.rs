@@ -16,7 +16,7 @@ mod undo;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
-use cairn_core::event::Member;
+use cairn_core::event::{Member, MemberKind};
 
 use crate::former::Fate;
 use crate::member_changes::MoveStep;
@@ -101,6 +101,15 @@ fn member_to_wire(member: &Member) -> wire::MetaMember {
         replica: member.replica.get(),
         node: member.node.to_bytes().to_vec(),
         disk: member.disk.to_bytes().to_vec(),
+        witness: member.is_witness(),
+    }
+}
+
+const fn member_kind(is_witness: bool) -> MemberKind {
+    if is_witness {
+        MemberKind::Witness
+    } else {
+        MemberKind::Data
     }
 }
 
@@ -109,6 +118,7 @@ fn member_from_wire(member: &wire::MetaMember) -> Result<Member, CodecError> {
         replica: ReplicaId(member.replica),
         node: node_id(&member.node)?,
         disk: disk_id(&member.disk)?,
+        kind: member_kind(member.witness),
     })
 }
 

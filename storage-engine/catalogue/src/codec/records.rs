@@ -181,6 +181,7 @@ fn volume_to_wire(volume: VolumeRecord) -> wire::Volume {
                 disk: replica.disk.to_bytes().to_vec(),
                 created: replica.created,
                 dropped: replica.dropped,
+                witness: replica.member().is_witness(),
             })
             .collect(),
         deleting: volume.deleting,
@@ -214,6 +215,7 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
                 id: ReplicaId(replica.replica),
                 node: node_id(&replica.node)?,
                 disk: disk_id(&replica.disk)?,
+                kind: super::member_kind(replica.witness),
                 created: replica.created,
                 dropped: replica.dropped,
             })

@@ -21,6 +21,7 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::{deletion, snapshots};
+use crate::records::ReplicaRecord;
 use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::wire::Provenance;
 
@@ -156,6 +157,18 @@ pub(crate) fn begin(
     Ok((origin, made))
 }
 
+/// A clone's replicas are on the disks of its source's, and of their kinds. A new group's witness is its last member.
+pub(crate) fn take_kinds(catalogue: &Catalogue, source: Option<&Source>, replicas: &mut [ReplicaRecord]) {
+    let cloned: Option<&Source> = source.filter(|source| source.backup.is_none());
+    let Some(volume) = cloned.and_then(|source| catalogue.volumes.get(&source.group)) else {
+        return;
+    };
+    for (own, other) in replicas.iter_mut().zip(&volume.replicas) {
+        own.kind = other.kind;
+    }
+    replicas.sort_by_key(|replica| replica.kind);
+}
+
 fn of_backup((name, backup): (String, String), size_bytes: u64) -> CloneOrigin {
     let Base { group, snapshot, .. } = Base::backup(0);
     CloneOrigin {
@@ -232,10 +245,18 @@ pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Re
     Ok(())
 }
 
-/// A new replica of a clone that is not flattened needs its source on the same disk.
-pub(crate) fn check_beside_source(catalogue: &Catalogue, volume: &VolumeRecord, disk: DiskId) -> Result<(), Refusal> {
+/// The successor of a data replica of a clone that is not flattened needs its source on the same disk.
+pub(crate) fn check_beside_source(
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    replica: ReplicaId,
+    disk: DiskId,
+) -> Result<(), Refusal> {
+    let is_witness: bool = volume
+        .members_and_coming()
+        .any(|member| member.replica == replica && member.is_witness());
     match volume.reads_from().and_then(|source| catalogue.volumes.get(&source)) {
-        Some(source) if source.replicas.iter().all(|replica| replica.disk != disk) => {
+        Some(source) if !is_witness && source.data_replicas().all(|replica| replica.disk != disk) => {
             Err(Refusal::Precondition(format!(
                 "volume '{}' still reads from volume '{}', which has no replica on disk {disk}",
                 volume.name, source.name

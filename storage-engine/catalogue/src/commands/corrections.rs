@@ -10,11 +10,12 @@ use cairn_core::event::Member;
 use crate::catalogue::Catalogue;
 use crate::change::Change;
 use crate::commands::cancellation;
-use crate::divergence::{differs, is_known, is_witness};
+use crate::divergence::{differs, is_credible, is_known};
 use crate::generation;
 use crate::member_changes::MemberChanges;
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
 use crate::remains::Remains;
+use crate::shape::{Shape, WITNESS_COUNT};
 
 /// What a replica knows better than the catalogue. Nothing for a volume that is not listed.
 pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change> {
@@ -26,7 +27,7 @@ pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change
         return Vec::new();
     };
     let (mut volume, mut changes): (VolumeRecord, Vec<Change>) = (known.clone(), Vec::new());
-    if is_witness(known, remains) {
+    if is_credible(known, remains) {
         volume.size_bytes = known.size_bytes.max(remains.size_blocks * BLOCK_BYTES);
         if differs(known, &remains.voters, &remains.learners, remains.revision) {
             // The replacement of a disk has counted the moves that end here.
@@ -72,7 +73,11 @@ fn take_members(volume: &mut VolumeRecord, remains: &Remains) {
     }
     departing.extend(&remains.learners);
     // A count that was raised unknown to the record is not taken back. A move has one voter more than its volume.
-    let found: usize = remains.voters.len().saturating_sub(1) | 1;
+    let found: usize = match Shape::of(&remains.voters).witnesses {
+        0 if volume.replicas_wanted() == WITNESS_COUNT && remains.voters.len() <= 3 => WITNESS_COUNT,
+        0 => remains.voters.len().saturating_sub(1) | 1,
+        _ => WITNESS_COUNT,
+    };
     volume.policy.replicas = u32::try_from(volume.replicas_wanted().max(found.min(5))).ok();
     volume.member_changes = MemberChanges {
         initial: remains.spec.members.clone(),

@@ -21,7 +21,7 @@ pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId
 /// Decides on [`crate::PlacementCommand::Rebuild`].
 pub(crate) fn rebuild(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
     begin(catalogue, group, replica, place, |volume| {
-        clones::check_beside_source(catalogue, volume, place.1)
+        clones::check_beside_source(catalogue, volume, replica, place.1)
     })
 }
 
@@ -85,7 +85,7 @@ fn plan(
     }
     // One at a time: with two that come and two that go, more votes would hang on those that are not there.
     // A newcomer that fails gets a successor at any time: others may be waiting for it.
-    if changes.is_under_way() && changes.move_of(replica).is_none() {
+    if changes.is_under_way() && changes.move_of(replica).is_none() && !changes.may_wait_for_rebuild(members) {
         return Err(Refusal::Precondition(format!(
             "another replica of {group} is being added or removed: retry when that is done"
         )));

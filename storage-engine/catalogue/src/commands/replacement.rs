@@ -148,7 +148,7 @@ impl ReplacementPlan<'_> {
         self.cluster.next_replica = replica.next();
         self.groups += 1;
         let (node, disk) = self.new;
-        Member { replica, node, disk }
+        Member::data(replica, node, disk)
     }
 
     fn meta_group(&mut self) -> Result<(), Refusal> {

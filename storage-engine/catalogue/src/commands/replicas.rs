@@ -5,14 +5,20 @@
 //! which are removed, before it proposes the command (the engine's `control::replicas`).
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::commands::settings::living;
 use crate::commands::volumes::planned_replicas;
 use crate::commands::{clones, deletion, drains};
+use crate::limits::check_members;
 use crate::limits::{META_MEMBERS, check_replicas};
 use crate::records::{VolumePhase, VolumeRecord};
+use crate::shape::Shape;
+
+/// Three data replicas and a witness, between the counts 2 and 3.
+const WITNESS_STEP_MEMBERS_MAX: usize = 4;
 
 /// Decides on [`crate::Command::SetReplicas`].
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)], going: &[ReplicaId]) -> Decision {
@@ -21,8 +27,9 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, Disk
 
 /// Decides on [`crate::PlacementCommand::Regrow`]. New replicas take nothing away from the clones that read from the present ones.
 pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)]) -> Decision {
-    change(catalogue, group, (coming, &[]), None, |catalogue, volume| {
-        if volume.replicas.len() + coming.len() > volume.replicas_wanted() {
+    let count: usize = living(catalogue, group)?.replicas_wanted();
+    change(catalogue, group, (coming, &[]), Some(count), |catalogue, volume| {
+        if volume.replicas.len() + coming.len() > Shape::wanted(count).members() {
             return Err(invalid("coming", coming.len(), "a volume regrows only to its count"));
         }
         match volume.reads_from() {
@@ -32,12 +39,30 @@ pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, D
     })
 }
 
-/// `between` is an even number of members that the volume may pass through.
+/// Checks the members that a step towards the count `to` leaves.
+fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Option<usize>) -> Result<(), Refusal> {
+    let count: usize = (before.len() + coming).saturating_sub(going.len());
+    match to {
+        Some(to) if Shape::of(before).involves_witness(to) => {
+            let mut left = before.iter().filter(|member| !going.contains(&member.replica));
+            if count > WITNESS_STEP_MEMBERS_MAX || left.all(Member::is_witness) {
+                let rule: &str = "a step beside a witness keeps a data replica, and leaves at most four members";
+                return Err(invalid("replicas", count, rule));
+            }
+            Ok(())
+        }
+        // A replica that is rebuilt on its own disk goes before its successor comes.
+        Some(to) if to > 1 && going.len() == 1 && count == to - 1 => Ok(()),
+        _ => check_members(count),
+    }
+}
+
+/// `to` is the count that the step leads towards, if it is stored.
 fn change(
     catalogue: &Catalogue,
     group: GroupId,
     (coming, going): (&[(NodeId, DiskId)], &[ReplicaId]),
-    between: Option<usize>,
+    to: Option<usize>,
     check: impl Fn(&Catalogue, &VolumeRecord) -> Result<(), Refusal>,
 ) -> Decision {
     let volume = living(catalogue, group)?;
@@ -65,10 +90,7 @@ fn change(
     {
         return Err(Refusal::NotFound(format!("volume '{name}' has no replica {stranger}")));
     }
-    let count: usize = (members.len() + coming.len()).saturating_sub(going.len());
-    if Some(count) != between {
-        check_replicas(count)?;
-    }
+    check_step(&members, (coming.len(), going), to)?;
     if let Some((node, _)) = coming
         .iter()
         .find(|(node, _)| members.iter().any(|member| member.node == *node))
@@ -78,8 +100,15 @@ fn change(
     drains::check_places(catalogue, coming)?;
     let mut cluster = cluster.clone();
     let mut volume = volume.clone();
-    for new_replica in planned_replicas(catalogue, &mut cluster, coming)? {
-        volume.member_changes.add(&members, new_replica.member());
+    let kinds = Shape::of(&members).next_kinds(to.unwrap_or(0), coming.len());
+    for (new_replica, kind) in planned_replicas(catalogue, &mut cluster, coming)?.iter().zip(kinds) {
+        volume.member_changes.add(
+            &members,
+            Member {
+                kind,
+                ..new_replica.member()
+            },
+        );
     }
     for member in members.iter().filter(|member| going.contains(&member.replica)) {
         volume.member_changes.dismiss(&members, *member);
@@ -110,9 +139,14 @@ pub(crate) fn set_count(
     let mut changes: Vec<Change> = if coming.is_empty() && going.is_empty() {
         vec![Change::Volume(volume.clone())]
     } else {
-        // A replica that is rebuilt on its own disk goes before its successor comes.
-        let between: Option<usize> = (to > 1 && going.len() == 1).then_some(to as usize - 1);
-        change(catalogue, group, (coming, going), between, clones::refuse_to_move)?.1
+        change(
+            catalogue,
+            group,
+            (coming, going),
+            Some(to as usize),
+            clones::refuse_to_move,
+        )?
+        .1
     };
     for change in &mut changes {
         if let Change::Volume(volume) = change {
@@ -291,9 +325,9 @@ mod tests {
         let group = volume(&mut catalogue, &[1]);
         let first = catalogue.volumes[&group].replicas[0].id;
         for (command, said) in [
-            (come(group, &[2]), "a volume has 1, 3 or 5 replicas"),
+            (come(group, &[2]), "two replicas need a witness"),
             (come(group, &[1, 2]), "never share a node"),
-            (go(group, &[first]), "a volume has 1, 3 or 5 replicas"),
+            (go(group, &[first]), "a volume has 1, 2, 3 or 5 replicas"),
             (go(group, &[ReplicaId(99)]), "no replica 99"),
             (come(GroupId(99), &[2, 3]), "there is no volume 99"),
         ] {

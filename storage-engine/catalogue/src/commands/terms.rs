@@ -3,6 +3,7 @@
 use cairn_api::ids::GroupId;
 use cairn_api::limits::VolumeLimits;
 use cairn_api::quota::{BANDWIDTH, IOPS, RESOURCES, pool_of};
+use cairn_core::event::MemberKind;
 
 use crate::accounts::Account;
 use crate::catalogue::Catalogue;
@@ -13,6 +14,7 @@ use crate::limits::check_limits;
 use crate::names::{DOMAIN_RULE, POOL_RULE, is_domain_name, is_label, is_pool_name};
 use crate::policy::VolumePolicy;
 use crate::records::VolumeRecord;
+use crate::shape::WITNESS_COUNT;
 use crate::wire::{Quota, Terms};
 
 const ZONES_MAX: usize = 16;
@@ -78,6 +80,13 @@ pub(crate) fn create(creation: Decision, policy: &VolumePolicy) -> Decision {
     for change in &mut changes {
         if let Change::Volume(volume) = change {
             volume.policy.clone_from(policy);
+            // A clone's replicas have the kinds of its source's.
+            if policy.replicas.map(|count| count as usize) == Some(WITNESS_COUNT)
+                && volume.reads_from().is_none()
+                && let [_, _, last] = &mut volume.replicas[..]
+            {
+                last.kind = MemberKind::Witness;
+            }
         }
     }
     Ok((outcome, changes))

@@ -1,6 +1,7 @@
 //! Cold data: moving a volume to its cold pool and back, and putting it to sleep (RFC 0014).
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
@@ -61,10 +62,9 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         sleepy(catalogue, group, |tier| {
             tier.is_falling_asleep && tier.attempts == sleep.attempt
         })?;
-        old.replicas
-            .iter()
-            .map(|replica| (replica.node, replica.disk))
-            .collect()
+        let mut members: Vec<Member> = old.members();
+        members.sort_by_key(|member| member.kind);
+        members.iter().map(|member| (member.node, member.disk)).collect()
     };
     let (_, mut changes) = deletion::delete(catalogue, group, true, false)?;
     // Until its replicas are dropped it would be listed twice under one name.

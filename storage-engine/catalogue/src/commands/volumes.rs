@@ -3,13 +3,14 @@
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
+use cairn_core::event::MemberKind;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::encryption::WantedEncryption;
 use crate::commands::{clones, deletion, drains, encryption};
-use crate::limits::{VOLUMES_MAX, check_limits, check_volume};
+use crate::limits::{VOLUMES_MAX, check_limits, check_members, check_volume};
 use crate::member_changes::MemberChanges;
 use crate::policy::VolumePolicy;
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
@@ -46,7 +47,7 @@ pub fn existing_volume(
         ));
     }
     if volume.replicas.len() != replicas && volume.policy.replicas.is_none_or(|count| count as usize != replicas) {
-        differences.push(format!("it has {} replicas, not {replicas}", volume.replicas.len()));
+        differences.push(format!("it has {} replicas, not {replicas}", volume.shape().data));
     }
     // Limits are changed later on; only who asks for some wants them as they are.
     if limits != VolumeLimits::default() && volume.limits != limits {
@@ -90,6 +91,7 @@ pub(crate) fn planned_replicas(
             id: cluster.next_replica,
             node: *node,
             disk: *disk,
+            kind: MemberKind::Data,
             created: false,
             dropped: false,
         });
@@ -120,6 +122,7 @@ pub(crate) fn create(
         return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     check_volume(name, size_bytes, places.len())?;
+    check_members(places.len())?;
     check_limits(&limits)?;
     if let Some(group) = existing_volume(catalogue, name, size_bytes, places.len(), limits)? {
         let key = planned.map(|planned| planned.key.key_name.as_str());
@@ -142,7 +145,8 @@ pub(crate) fn create(
         .transpose()?
         .unzip();
     let mut changes: Vec<Change> = snapshot.flatten().map(Change::Snapshot).into_iter().collect();
-    let replicas = planned_replicas(catalogue, &mut cluster, places)?;
+    let mut replicas = planned_replicas(catalogue, &mut cluster, places)?;
+    clones::take_kinds(catalogue, source, &mut replicas);
     let group = cluster.next_group;
     encryption::check_planned(planned, group)?;
     cluster.next_group = group.next();

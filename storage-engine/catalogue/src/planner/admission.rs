@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
-use cairn_core::event::Member;
+use cairn_core::event::{Member, MemberKind};
 
 use super::needs::{self, Need};
 use super::targets::Targets;
@@ -20,6 +20,7 @@ use crate::member_changes::MemberChanges;
 use crate::observation::Observation;
 use crate::policy::{DrainRequest, PolicyChange};
 use crate::records::VolumeRecord;
+use crate::shape::{Shape, WITNESS_POOL};
 
 /// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
 /// What a snapshot holds is estimated from above, unless it was `measured`.
@@ -35,8 +36,7 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
         measured.unwrap_or_else(|| room::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes));
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let disks: Vec<DiskId> = volume
-        .replicas
-        .iter()
+        .data_replicas()
         .map(|replica| replica.disk)
         .filter(|disk| seen.serves(*disk))
         .collect();
@@ -94,7 +94,7 @@ fn room_for_writes(catalogue: &Catalogue, seen: &Observation, writes: &[(&Volume
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let mut sums: BTreeMap<DiskId, u64> = BTreeMap::new();
     for (volume, bytes) in writes {
-        for replica in volume.replicas.iter().filter(|replica| seen.serves(replica.disk)) {
+        for replica in volume.data_replicas().filter(|replica| seen.serves(replica.disk)) {
             let sum: &mut u64 = sums.entry(replica.disk).or_default();
             *sum = sum.saturating_add(*bytes);
         }
@@ -272,7 +272,33 @@ pub fn more_replicas(
         changes: &changes,
         ..group.clone()
     };
-    forecast::promised(catalogue, seen, |other| other.id == group.id).add(&settled, more)
+    forecast::promised(catalogue, seen, |other| other.id == group.id).add(&settled, &vec![MemberKind::Data; more])
+}
+
+/// Admits a replica count that involves a witness, and gives the command that stores it with its first step.
+pub fn count_with_witness(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    group: &Group<'_>,
+    to: u32,
+) -> Result<Command, String> {
+    let is_due: bool = !group.changes.is_under_way() && Shape::of(&group.members) != Shape::wanted(to as usize);
+    let (coming, going): counts::Step = match is_due {
+        true => counts::step(
+            &mut forecast::promised(catalogue, seen, |other| other.id == group.id),
+            group,
+            to,
+        )?,
+        false => Default::default(),
+    };
+    Ok(PlacementCommand::SetCount {
+        group: group.id,
+        from: None,
+        to,
+        coming,
+        going,
+    }
+    .into())
 }
 
 /// Admits a disk replacement as far as pools and spread go. Gives the bytes that the new disk needs beyond what the old one holds.
@@ -299,7 +325,9 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
         let (Some(volume), Some(member)) = (group.volume, group.planned().find(|member| member.disk == old)) else {
             continue;
         };
-        check_pool(catalogue, volume, from, to)?;
+        if !(member.is_witness() && to.disk.pool == WITNESS_POOL) {
+            check_pool(catalogue, volume, from, to)?;
+        }
         if !volume.policy.allows_zone(to.node.zone()) {
             return Err(format!(
                 "node {} is outside the zones of volume '{}': choose a disk in {}",
@@ -317,6 +345,9 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
                 targets.layout.domain_kind(),
                 to.node.name
             ));
+        }
+        if member.is_witness() {
+            continue;
         }
         bytes += room::unfilled_bytes(catalogue, seen, &group);
         // The old disk reports these as free.

@@ -57,7 +57,10 @@ impl<'a> Loads<'a> {
         };
         for group in targets.catalogue.groups() {
             let weight: i128 = loads.weight(&group);
-            group.planned().for_each(|member| loads.add(member.disk, weight));
+            group
+                .planned()
+                .filter(|member| !member.is_witness())
+                .for_each(|member| loads.add(member.disk, weight));
         }
         loads
     }
@@ -186,6 +189,7 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
         let weight: i128 = loads.weight(group);
         let stored_bytes: u64 = targets.seen.stored_bytes(group);
         let mut members: Vec<Member> = movable(targets.catalogue, targets.seen, group);
+        members.retain(|member| !member.is_witness());
         members.sort_by_key(|member| Reverse(loads.fill(member.disk, 0)));
         for member in &members {
             let beside = targets.beside(group, member);

@@ -11,6 +11,7 @@ use cairn_core::event::Member;
 use super::needs::{self, Need};
 use super::targets::Targets;
 use super::{Planner, Proposal};
+use crate::shape::Shape;
 
 use crate::command::{Command, MaintenanceCommand, PlacementCommand};
 use crate::decide::decide;
@@ -36,7 +37,8 @@ impl Planner {
             } else if group.is_addition(own) {
                 // Without a stored count, nobody would add them again.
                 let count: Option<u32> = group.volume.map_or(Some(u32::MAX), |volume| volume.policy.replicas);
-                let unwanted = (count? as usize <= group.members.len()).then_some("the replica count was lowered");
+                let unwanted = (!Shape::of(&group.members).lacks(own.joining.kind, count? as usize))
+                    .then_some("the replica count was lowered");
                 (
                     PlacementCommand::CancelMoves { group: id, joining }.into(),
                     unwanted.or(stuck).or_else(blocking)?,

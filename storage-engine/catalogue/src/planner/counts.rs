@@ -2,11 +2,14 @@
 //!
 //! A volume with too few replicas grows to the next odd number, so that it does not wait for five destinations when
 //! there are three. One with too many drops its least useful replicas, but only if a quorum remains at every step.
+//!
+//! Between two and three replicas, the new member is added before the old one is removed. That takes a fourth node. Without one, the
+//! old member goes first and the new one takes its node. The two data replicas are then both needed until the new member votes.
 
 use std::collections::BTreeSet;
 
 use cairn_api::ids::{DiskId, NodeId, ReplicaId};
-use cairn_core::event::Member;
+use cairn_core::event::{Member, MemberKind};
 
 use super::Proposal;
 use super::targets::Targets;
@@ -17,6 +20,7 @@ use crate::group::Group;
 use crate::member_changes::MemberChanges;
 use crate::quorum;
 use crate::records::VolumeRecord;
+use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Records that one plan completes: each costs a commit, behind which rebuilds wait.
 const RECORDS_MAX: usize = 64;
@@ -53,15 +57,41 @@ pub(super) fn unmet(group: &Group<'_>) -> Option<u32> {
         .volume?
         .policy
         .replicas
-        .filter(|count| *count as usize != group.members.len())
+        .filter(|count| Shape::wanted(*count as usize) != Shape::of(&group.members))
 }
 
-/// How many members a group needs for the next odd number, or for three.
-pub(super) const fn next_step(members: usize) -> usize {
-    if members < 3 {
-        3 - members
+/// How a group differs from its count, for people.
+pub(super) fn difference(shape: Shape, count: u32) -> String {
+    match shape.witnesses {
+        0 if shape.data == WITNESS_COUNT && count as usize == WITNESS_COUNT => "has no witness".to_owned(),
+        _ => format!("has {} of {count} replicas", shape.data),
+    }
+}
+
+/// The members that a group is to get next; none if some have to go first. Without a witness they make its number odd, or three.
+pub(super) fn next_kinds(members: &[Member], count: u32) -> Vec<MemberKind> {
+    let (shape, count): (Shape, usize) = (Shape::of(members), count as usize);
+    let more: usize = match shape.data {
+        0..=3 if count == WITNESS_COUNT => count.saturating_sub(shape.data) + usize::from(shape.witnesses == 0),
+        data if data >= count => 0,
+        data @ 0..3 => 3 - data,
+        data if shape.witnesses == 0 => 5_usize.saturating_sub(data),
+        _ => 0,
+    };
+    shape.next_kinds(count, more).collect()
+}
+
+/// The members that go if none is to be added.
+pub(super) fn excess(shape: Shape, count: usize) -> Shape {
+    // A witness joins at most three data replicas.
+    let kept: usize = if count == WITNESS_COUNT && shape.data > 3 {
+        3
     } else {
-        5_usize.saturating_sub(members)
+        count
+    };
+    Shape {
+        data: shape.data.saturating_sub(kept),
+        witnesses: shape.witnesses.saturating_sub(Shape::wanted(count).witnesses),
     }
 }
 
@@ -70,31 +100,41 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
     if targets.seen.leader(group).is_none() {
         return Err(NO_QUORUM.to_owned());
     }
-    let members: usize = group.members.len();
-    let (coming, going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = if members > count as usize {
-        (Vec::new(), surplus(targets, group, members - count as usize)?)
-    } else if targets.can_send(group) {
-        (targets.add(group, next_step(members))?, Vec::new())
-    } else {
+    if !next_kinds(&group.members, count).is_empty() && !targets.can_send(group) {
         return Ok(None);
-    };
+    }
+    let (coming, going): Step = step(targets, group, count)?;
     command(targets, group, count, coming, going).map(Some)
+}
+
+/// The places of the members that come, and the members that go.
+pub(super) type Step = (Vec<(NodeId, DiskId)>, Vec<ReplicaId>);
+
+pub(super) fn step(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Step, String> {
+    let (shape, kinds): (Shape, Vec<MemberKind>) = (Shape::of(&group.members), next_kinds(&group.members, count));
+    if !kinds.is_empty() {
+        match targets.add(group, &kinds) {
+            Ok(coming) => return Ok((coming, Vec::new())),
+            Err(_) if (shape.data, count as usize) == (3, WITNESS_COUNT) => {}
+            Err(_) if shape == Shape::wanted(WITNESS_COUNT) && targets.could_replace_witness(group) => {}
+            Err(why) => return Err(why),
+        }
+    }
+    Ok((Vec::new(), surplus(targets, group, excess(shape, count as usize))?))
 }
 
 /// Whether the group has too few members, and the next ones could be added.
 pub(super) fn can_grow(targets: &Targets<'_>, group: &Group<'_>) -> bool {
-    let members: usize = group.members.len();
-    unmet(group)
-        .filter(|count| *count as usize > members)
-        .is_some_and(|count| {
-            let places = targets.places(group, next_step(members));
-            places.is_ok_and(|larger| {
-                let coming = larger.members[members..]
+    unmet(group).is_some_and(|count| {
+        let kinds: Vec<MemberKind> = next_kinds(&group.members, count);
+        !kinds.is_empty()
+            && targets.places(group, &kinds).is_ok_and(|larger| {
+                let coming = larger.members[group.members.len()..]
                     .iter()
                     .map(|member| (member.node, member.disk));
                 command(targets, group, count, coming.collect(), Vec::new()).is_ok()
             })
-        })
+    })
 }
 
 /// The command for a step, if the catalogue takes it. A salvaged volume does not wait for its clones, which may never be flattened.
@@ -149,7 +189,7 @@ pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) 
 }
 
 /// So many members that can go: first those that are in trouble or drained, then those that share a zone, last the leader.
-pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, count: usize) -> Result<Vec<ReplicaId>, String> {
+pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shape) -> Result<Vec<ReplicaId>, String> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let leader: Option<Member> = seen.leader(group).map(|(leader, _)| leader);
     let mut departing: Vec<Member> = group.members.clone();
@@ -162,7 +202,14 @@ pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, count: usize) ->
         let is_useful: bool = seen.trouble(group, member).is_none() && !catalogue.is_permitted(member.node);
         (is_useful, std::cmp::Reverse(shared), leader == Some(*member))
     });
-    departing.truncate(count);
+    departing.retain(|member| {
+        let left: &mut usize = if member.is_witness() {
+            &mut excess.witnesses
+        } else {
+            &mut excess.data
+        };
+        std::mem::replace(left, left.saturating_sub(1)) > 0
+    });
     let going: Vec<ReplicaId> = departing.iter().map(|member| member.replica).collect();
     let (settled, mut smaller): (MemberChanges, Vec<Member>) = (MemberChanges::default(), group.members.clone());
     for member in departing {

@@ -15,6 +15,7 @@ use crate::member_changes::Replacement;
 use crate::observation::{CATCHING_UP, Observation};
 use crate::quorum;
 use crate::rebuilds::RebuildProgress;
+use crate::shape::Shape;
 
 /// Why a group is as it is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,6 +84,8 @@ impl Planner {
             let place: String = own.map_or_else(|| catalogue.node_name(member.node), |own| describe(own, &beside));
             let state: &str = seen.trouble(group, member).unwrap_or(if leader == Some(*member) {
                 "leads"
+            } else if member.is_witness() {
+                "is the witness"
             } else {
                 "is up to date"
             });
@@ -153,8 +156,8 @@ impl Planner {
         }
         if let Some(count) = counts::unmet(group) {
             return format!(
-                "it has {} of {count} replicas, which is corrected when it is its turn",
-                group.members.len()
+                "it {}, which is corrected when it is its turn",
+                counts::difference(Shape::of(&group.members), count)
             );
         }
         if let Some((need, member)) = needs::of_group(targets, group).first() {
@@ -206,6 +209,22 @@ fn describe<'a>(own: &Candidate<'a>, beside: &[&Candidate<'a>]) -> String {
     format!("{} ({})", own.node.name, facts.join(", "))
 }
 
+/// With how many replicas a group would serve, and for how much its witness would stand in.
+fn served_without(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>, without: &BTreeSet<NodeId>) -> String {
+    let (witnesses, data): (Vec<&Member>, Vec<&Member>) = group.planned().partition(|member| member.is_witness());
+    let left: usize = data.iter().filter(|member| !without.contains(&member.node)).count();
+    let replicas: String = format!("with {left} of {} replicas", data.len());
+    match witnesses.first() {
+        None => replicas,
+        Some(witness) if without.contains(&witness.node) => format!("{replicas} and no witness"),
+        Some(witness) => format!(
+            "{replicas}, until the volumes that use the witness on {} have changed {} of data",
+            catalogue.node_name(witness.node),
+            ByteSize(seen.free_bytes(witness.disk).unwrap_or(0))
+        ),
+    }
+}
+
 /// What would stop without these nodes, and whether the others could take what they hold.
 pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<NodeId>) -> WhatIf {
     let mut lost: Catalogue = catalogue.clone();
@@ -238,13 +257,13 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
             continue;
         }
         let name: String = catalogue.group_name(group.id);
-        let (left, all) = (
-            group.planned().filter(|member| !is_away(member)).count(),
-            group.planned().count(),
+        result.degraded.insert(
+            group.id,
+            format!(
+                "{name} would serve {}",
+                served_without(catalogue, seen, &group, without)
+            ),
         );
-        result
-            .degraded
-            .insert(group.id, format!("{name} would serve with {left} of {all} replicas"));
         if let Some(why) = fates.into_iter().find_map(|fate| fate.successor.err()) {
             result
                 .unrestorable

@@ -185,7 +185,9 @@ fn residents<'a>(targets: &Targets<'a>, disk: DiskId) -> Vec<Resident<'a>> {
         let unshared_bytes: u64 = seen
             .leader(&group)
             .map_or(0, |(_, own)| own.stored_bytes.saturating_sub(own.snapshotted_bytes));
-        let member: Member = *group.planned().find(|member| member.disk == disk)?;
+        let member: Member = *group
+            .planned()
+            .find(|member| member.disk == disk && !member.is_witness())?;
         Some(Resident {
             member,
             stored_bytes: seen.stored_bytes(&group),

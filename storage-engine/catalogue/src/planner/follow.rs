@@ -35,26 +35,31 @@ pub(super) fn user(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>)
 }
 
 fn begin<'a>(targets: &mut Targets<'a>, group: &Group<'a>, node: NodeId) -> Option<Command> {
-    group.members.iter().rev().find_map(|member| {
-        let beside: Vec<&Candidate<'a>> = targets.beside(group, member);
-        let shared: (usize, usize) = targets.layout.disks.get(&member.disk)?.shared(&beside);
-        let there = targets
-            .layout
-            .disks
-            .values()
-            .filter(|own| own.node.id == node && !own.node.drain.is_requested());
-        let disks: BTreeSet<DiskId> = there
-            .filter(|own| own.shared(&beside) <= shared)
-            .map(|own| own.disk.id)
-            .filter(|disk| !targets.would_fill(*disk, targets.seen.stored_bytes(group)))
-            .collect();
-        Some(
-            targets
-                .begin(group, member, targets.pool(group), |own| disks.contains(&own.disk.id))
-                .ok()??
-                .0,
-        )
-    })
+    group
+        .members
+        .iter()
+        .rev()
+        .filter(|member| !member.is_witness())
+        .find_map(|member| {
+            let beside: Vec<&Candidate<'a>> = targets.beside(group, member);
+            let shared: (usize, usize) = targets.layout.disks.get(&member.disk)?.shared(&beside);
+            let there = targets
+                .layout
+                .disks
+                .values()
+                .filter(|own| own.node.id == node && !own.node.drain.is_requested());
+            let disks: BTreeSet<DiskId> = there
+                .filter(|own| own.shared(&beside) <= shared)
+                .map(|own| own.disk.id)
+                .filter(|disk| !targets.would_fill(*disk, targets.seen.stored_bytes(group)))
+                .collect();
+            Some(
+                targets
+                    .begin(group, member, targets.pool(group), |own| disks.contains(&own.disk.id))
+                    .ok()??
+                    .0,
+            )
+        })
 }
 
 impl Followers {

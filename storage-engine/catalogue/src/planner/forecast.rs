@@ -88,18 +88,29 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
             successor,
         });
     }
-    while counts::unmet(&after).is_some_and(|count| count as usize > after.members.len())
-        && let Ok(places) = targets.add(&after, counts::next_step(after.members.len()))
+    while let Some(kinds) = counts::unmet(&after).map(|count| counts::next_kinds(&after.members, count))
+        && !kinds.is_empty()
+        && let Ok(places) = targets.add(&after, &kinds)
     {
         let replica = ReplicaId::default();
-        after
-            .members
-            .extend(places.into_iter().map(|(node, disk)| Member { replica, node, disk }));
+        let member = |((node, disk), kind)| Member {
+            replica,
+            node,
+            disk,
+            kind,
+        };
+        after.members.extend(places.into_iter().zip(kinds).map(member));
     }
     if after.members != group.members {
-        targets
-            .foreseen
-            .insert(group.id, after.members.iter().map(|member| member.disk).collect());
+        targets.foreseen.insert(
+            group.id,
+            after
+                .members
+                .iter()
+                .filter(|member| !member.is_witness())
+                .map(|member| member.disk)
+                .collect(),
+        );
     }
     fates
 }

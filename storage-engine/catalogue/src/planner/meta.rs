@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use cairn_api::ids::GroupId;
+use cairn_core::event::MemberKind;
 
 use super::targets::Targets;
 use super::{Proposal, balance, counts};
@@ -15,6 +16,7 @@ use crate::catalogue::Catalogue;
 use crate::command::MaintenanceCommand;
 use crate::group::Group;
 use crate::records::NodeRecord;
+use crate::shape::Shape;
 
 /// The nodes that can hold a member for good.
 fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
@@ -49,11 +51,11 @@ pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<O
     let members: usize = group.members.len();
     let resized = unmet(catalogue).map(|wanted| {
         let change = if wanted > members {
-            targets
-                .add(group, counts::next_step(members))
-                .map(|coming| (coming, Vec::new()))
+            let kinds: Vec<MemberKind> = counts::next_kinds(&group.members, if wanted > 3 { 5 } else { 3 });
+            targets.add(group, &kinds).map(|coming| (coming, Vec::new()))
         } else {
-            counts::surplus(targets, group, members - wanted).map(|going| (Vec::new(), going))
+            counts::surplus(targets, group, counts::excess(Shape::of(&group.members), wanted))
+                .map(|going| (Vec::new(), going))
         };
         change.map_err(|why| format!("the meta group has {members} of {wanted} members, but {why}"))
     });

@@ -24,6 +24,8 @@ use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
 use crate::former::Fate;
 use crate::indices::VolumeKey;
+use crate::layout;
+use crate::shape::{Shape, WITNESS_COUNT};
 use crate::undo::UndoCommand;
 
 use crate::group::Group;
@@ -146,7 +148,12 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
         let coming = group
             .coming()
             .filter(|_| seen.outdated.is_empty() || group.changes.moves.len() == 1);
-        let lost = coming.filter(|member| evicts(catalogue, group, member) == Some(Need::Lost));
+        let staying = (group.members.iter()).filter(|member| {
+            group.changes.may_wait_for_rebuild(&group.members) && !group.changes.is_leaving(member.replica)
+        });
+        let lost = coming
+            .chain(staying)
+            .filter(|member| evicts(catalogue, group, member) == Some(Need::Lost));
         return lost.map(|member| (Need::Lost, *member)).collect();
     }
     let need = |member: &Member| {
@@ -161,10 +168,11 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
                 return Some(Need::Failing);
             }
             let policy = &group.volume?.policy;
-            if policy
-                .wanted_pool()
-                .is_some_and(|pool| Some(pool) != targets.pool_at(member))
-            {
+            if policy.wanted_pool().is_some_and(|pool| {
+                !targets
+                    .pool_at(member)
+                    .is_some_and(|own| layout::is_in_pool(member.kind, own, pool))
+            }) {
                 return Some(Need::Pool);
             }
             if catalogue
@@ -254,7 +262,7 @@ fn pool_for<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &M
     let pools = [
         Some(wanted),
         group.volume?.policy.settled_pool.as_deref(),
-        targets.pool_at(member),
+        targets.pool_at(member).filter(|_| !member.is_witness()),
     ];
     if need >= Need::Pool || pools.iter().flatten().all(|pool| *pool == wanted) {
         return Some(wanted);
@@ -386,19 +394,24 @@ impl Planner {
         group: &Group<'a>,
         needs: &[(Need, Member)],
     ) -> Option<Proposal> {
-        let members: usize = group.members.len();
         if group.changes.is_under_way() || !targets.seen.without_placement.is_empty() {
             return None;
         }
         let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {
             meta::plan(targets, group)
         } else {
-            let is_lost: bool = needs.first().is_some_and(|(need, _)| *need == Need::Lost);
-            let count: u32 = counts::unmet(group).filter(|count| !is_lost || members > *count as usize)?;
+            let (count, shape): (u32, Shape) = (counts::unmet(group)?, Shape::of(&group.members));
+            let is_wanted = |member: &Member| !member.is_witness() || count as usize == WITNESS_COUNT;
+            if needs
+                .first()
+                .is_some_and(|(need, member)| *need == Need::Lost && is_wanted(member) && shape.data <= count as usize)
+            {
+                return None;
+            }
             let name: String = targets.catalogue.group_name(group.id);
             counts::plan(targets, group, count)
                 .map(|command| command.map(|command| (command, "a volume is brought to its replica count")))
-                .map_err(|why| format!("{name} has {members} of {count} replicas, but {why}"))
+                .map_err(|why| format!("{name} {}, but {why}", counts::difference(shape, count)))
         };
         planned.unwrap_or_else(|text| {
             self.findings.waiting.insert(group.id, text);

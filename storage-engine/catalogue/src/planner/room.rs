@@ -32,12 +32,12 @@ impl Owed {
     pub(super) fn new(catalogue: &Catalogue, seen: &Observation) -> Self {
         let mut owed = Self::default();
         for group in catalogue.groups() {
-            for member in group.coming() {
+            for member in group.coming().filter(|member| !member.is_witness()) {
                 let arrived: u64 = seen.replicas.get(&member.replica).map_or(0, |own| own.stored_bytes);
                 *owed.copying.entry(member.disk).or_default() += seen.stored_bytes(&group).saturating_sub(arrived);
             }
             let unfilled: u64 = unfilled_bytes(catalogue, seen, &group);
-            for member in group.planned().filter(|_| unfilled > 0) {
+            for member in group.planned().filter(|member| unfilled > 0 && !member.is_witness()) {
                 *owed.filling.entry(member.disk).or_default() += unfilled;
             }
         }

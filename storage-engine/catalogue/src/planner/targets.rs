@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::units::ByteSize;
-use cairn_core::event::Member;
+use cairn_core::event::{Member, MemberKind};
 
 use super::room::{self, Owed};
 use crate::catalogue::Catalogue;
@@ -88,15 +88,15 @@ impl<'a> Targets<'a> {
         for group in catalogue.groups() {
             // A move that stands still must not hold others up.
             for member in group.coming().filter(|member| seen.serves(member.disk)) {
-                targets.count_traffic(&group, member.disk);
+                targets.count_traffic(&group, member, member.disk);
             }
         }
         targets
     }
 
-    fn count_traffic(&mut self, group: &Group<'_>, to: DiskId) {
+    fn count_traffic(&mut self, group: &Group<'_>, member: &Member, to: DiskId) {
         if let Some((leader, _)) = self.seen.leader(group) {
-            let bytes: u64 = self.seen.stored_bytes(group);
+            let bytes: u64 = self.seen.copied_bytes(group, member);
             self.incoming.entry(to).or_default().add(bytes);
             self.outgoing.entry(leader.disk).or_default().add(bytes);
         }
@@ -116,8 +116,8 @@ impl<'a> Targets<'a> {
     pub(super) fn is_stranded(&self, group: &Group<'_>, member: &Member) -> bool {
         let is_lost = |volume: &VolumeRecord| volume.origin.as_ref().is_some_and(|origin| origin.is_lost);
         self.source(group)
-            .filter(|_| !group.volume.is_some_and(is_lost))
-            .is_some_and(|source| source.replicas.iter().all(|replica| replica.disk != member.disk))
+            .filter(|_| !group.volume.is_some_and(is_lost) && !member.is_witness())
+            .is_some_and(|source| source.data_replicas().all(|replica| replica.disk != member.disk))
     }
 
     /// Whether the replica is of no use any more, so that to move it is a rebuild.
@@ -153,7 +153,9 @@ impl<'a> Targets<'a> {
     ) -> Result<Vec<&Candidate<'a>>, String> {
         let beside = self.beside(group, member);
         let mut found = self.layout.candidates(&beside);
-        let source: Option<&VolumeRecord> = self.source(group).filter(|_| self.is_lost(group, member));
+        let source: Option<&VolumeRecord> = self
+            .source(group)
+            .filter(|_| self.is_lost(group, member) && !member.is_witness());
         let pool: Option<&str> = pool.filter(|_| source.is_none());
         let mut keep = |holds: &dyn Fn(&Candidate<'a>) -> bool, otherwise: &dyn Fn() -> String| {
             found.retain(|own| holds(own));
@@ -167,7 +169,7 @@ impl<'a> Targets<'a> {
                     .all(|other| other == member || other.node != own.node.id)
         };
         keep(
-            &|own| pool.is_none_or(|pool| own.disk.pool == pool) && is_free(own),
+            &|own| pool.is_none_or(|pool| layout::is_in_pool(member.kind, &own.disk.pool, pool)) && is_free(own),
             &|| format!("no other node has a healthy disk with free space{}: add one", in_pool()),
         )?;
         keep(
@@ -196,6 +198,9 @@ impl<'a> Targets<'a> {
         })?;
         self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
         self.keep_space(group, member, &mut keep)?;
+        if member.is_witness() {
+            layout::prefer_witness_pool(&mut found, &beside);
+        }
         Ok(found)
     }
 
@@ -206,7 +211,9 @@ impl<'a> Targets<'a> {
         member: &Member,
         mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> String) -> Result<(), String>,
     ) -> Result<(), String> {
-        let Some(volume) = group.volume else { return Ok(()) };
+        let Some(volume) = group.volume.filter(|_| !member.is_witness()) else {
+            return Ok(());
+        };
         let (bytes, owed) = self.demand(group, member);
         let is_last_copy: bool =
             group.changes.generation() > 0 && volume.replicas.len() == 1 && volume.replicas_wanted() > 1;
@@ -261,7 +268,7 @@ impl<'a> Targets<'a> {
     }
 
     fn holds(&self, volume: &VolumeRecord, disk: DiskId) -> bool {
-        volume.replicas.iter().any(|replica| replica.disk == disk)
+        volume.data_replicas().any(|replica| replica.disk == disk)
             || self
                 .foreseen
                 .get(&volume.group)
@@ -310,6 +317,21 @@ impl<'a> Targets<'a> {
         layout::best(&candidates, &self.beside(group, member)).ok_or_else(|| "there is no disk".to_owned())
     }
 
+    /// Whether the node of the group's witness could have a data replica instead, once the witness is gone.
+    pub(super) fn could_replace_witness(&self, group: &Group<'_>) -> bool {
+        let is_beside = |own: &&Candidate<'a>| {
+            group
+                .members
+                .iter()
+                .any(|member| member.is_witness() && member.node == own.node.id)
+        };
+        self.layout.disks.values().filter(is_beside).any(|own| {
+            Some(own.disk.pool.as_str()) == group.volume.map(|volume| self.catalogue.pool_of(volume))
+                && !own.node.drain.is_requested()
+                && self.spare_bytes(own, self.owed.all(own.disk.id)) > self.seen.stored_bytes(group)
+        })
+    }
+
     /// Whether the group's leader can fill one more replica now.
     pub(super) fn can_send(&self, group: &Group<'_>) -> bool {
         let traffic = self
@@ -328,7 +350,7 @@ impl<'a> Targets<'a> {
         pool: Option<&str>,
         is_wanted: impl Fn(&Candidate<'a>) -> bool,
     ) -> Result<Option<(Command, DiskId)>, String> {
-        let (beside, bytes) = (self.beside(group, member), self.seen.stored_bytes(group));
+        let (beside, bytes) = (self.beside(group, member), self.seen.copied_bytes(group, member));
         let mut candidates = self.candidates(group, member, pool, is_wanted)?;
         let spread = layout::best(&candidates, &beside).map(|own| own.shared(&beside));
         candidates.retain(|own| Some(own.shared(&beside)) <= spread);
@@ -362,25 +384,24 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// Places for so many more replicas, all or none. They count for the rest of the plan.
-    pub(super) fn add(&mut self, group: &Group<'_>, more: usize) -> Result<Vec<(NodeId, DiskId)>, String> {
+    /// Places for more members of these kinds, all or none. They count for the rest of the plan.
+    pub(super) fn add(&mut self, group: &Group<'_>, more: &[MemberKind]) -> Result<Vec<(NodeId, DiskId)>, String> {
         let larger: Group<'_> = self.places(group, more)?;
         let added: &[Member] = &larger.members[group.members.len()..];
         added.iter().for_each(|member| self.count(&larger, member, member.disk));
         Ok(added.iter().map(|member| (member.node, member.disk)).collect())
     }
 
-    /// The group with so many more members, each in its best place.
-    pub(super) fn places<'g>(&self, group: &Group<'g>, more: usize) -> Result<Group<'g>, String> {
-        let unplaced = |number: usize| Member {
-            replica: ReplicaId(u64::MAX - number as u64),
-            node: NodeId::NIL,
-            disk: DiskId::NIL,
+    /// The group with more members of these kinds, each in its best place.
+    pub(super) fn places<'g>(&self, group: &Group<'g>, more: &[MemberKind]) -> Result<Group<'g>, String> {
+        let unplaced = |(number, &kind): (u64, &MemberKind)| Member {
+            kind,
+            ..Member::data(ReplicaId(u64::MAX - number), NodeId::NIL, DiskId::NIL)
         };
         let mut larger: Group<'g> = group.clone();
         let before: usize = larger.members.len();
-        larger.members.extend((0..more).map(unplaced));
-        for index in before..before + more {
+        larger.members.extend((0..).zip(more).map(unplaced));
+        for index in before..before + more.len() {
             let member: Member = larger.members[index];
             let best = self.best(&larger, &member, self.pool(group), |own| !own.node.drain.is_requested())?;
             let (node, disk) = best.place();
@@ -392,10 +413,13 @@ impl<'a> Targets<'a> {
     /// Counts a move of `member` to a disk.
     pub(super) fn count(&mut self, group: &Group<'_>, member: &Member, to: DiskId) {
         let beside: Vec<DiskId> = self.beside(group, member).iter().map(|own| own.disk.id).collect();
+        let volume: Option<&VolumeRecord> = group.volume.filter(|_| !member.is_witness());
         self.layout
-            .add(to, &beside, group.volume.map_or(0, |volume| volume.size_bytes));
-        self.owed.add(self.catalogue, self.seen, group, to);
-        self.count_traffic(group, to);
+            .add(to, &beside, volume.map_or(0, |volume| volume.size_bytes));
+        if !member.is_witness() {
+            self.owed.add(self.catalogue, self.seen, group, to);
+        }
+        self.count_traffic(group, member, to);
         self.moving.insert(group.id);
     }
 }

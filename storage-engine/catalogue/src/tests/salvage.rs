@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
+use cairn_core::event::MemberKind;
 use cairn_core::event::{Base, Member};
 use cairn_core::membership::first_revision;
 
@@ -61,6 +62,26 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     assert!(choose(&[], None).unwrap_err().contains("disk export"));
     let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
     assert!(told.contains("n2 responds, and has later writes"), "{told}");
+}
+
+#[test]
+fn neither_a_witness_nor_a_new_replica_without_data_is_chosen() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+    let mut found: [Remains; 1] = [remains(&catalogue, group, 2, cairn_core::LOG_BASE)];
+    let mut volume: VolumeRecord = catalogue.volumes[&group].clone();
+    assert!(
+        salvage::choose(&catalogue, &volume, &found, None).is_ok(),
+        "it was never written"
+    );
+    found[0].spec.members.pop();
+    let refusal: String = salvage::choose(&catalogue, &volume, &found, None).unwrap_err();
+    assert!(refusal.starts_with("no replica of volume 'v'"), "{refusal}");
+
+    found[0].last.1 = LogIndex(20);
+    (found[0].member.kind, volume.replicas[2].kind) = (MemberKind::Witness, MemberKind::Witness);
+    let refusal: String = salvage::choose(&catalogue, &volume, &found, None).unwrap_err();
+    assert!(refusal.contains("apart from its witness"), "{refusal}");
 }
 
 #[test]
@@ -147,11 +168,7 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
     let moved: GroupId = add_volume(&mut old, "moved", 8192, &[1, 2, 3]);
     let mut lost: Catalogue = old.clone();
     let [late, unseen] = ["late", "unseen"].map(|name| add_volume(&mut lost, name, 8192, &[3, 4, 5]));
-    let newcomer = Member {
-        replica: ReplicaId(900),
-        node: node(4),
-        disk: disk(4),
-    };
+    let newcomer = Member::data(ReplicaId(900), node(4), disk(4));
     let mut of_moved: Remains = remains(&old, moved, 2, 50);
     let former: Member = std::mem::replace(&mut of_moved.voters[0], newcomer);
     (of_moved.revision, of_moved.size_blocks) = (LogIndex(40), 4);
@@ -189,11 +206,7 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
 fn two_salvages_that_know_nothing_of_each_other_share_no_number_and_forget_nothing() {
     let old: Catalogue = sample(3);
     let [one, other] = [1, 3].map(|number: u8| {
-        let founder = Member {
-            replica: ReplicaId(0),
-            node: node(number),
-            disk: disk(number),
-        };
+        let founder = Member::data(ReplicaId(0), node(number), disk(number));
         let mut next: Catalogue = salvage::refound(&old, &[], founder).unwrap().0;
         let made: GroupId = add_volume(&mut next, "new", 8192, &[number]);
         (next, made)
@@ -205,11 +218,7 @@ fn two_salvages_that_know_nothing_of_each_other_share_no_number_and_forget_nothi
 }
 
 fn member(replica: u64, number: u8) -> Member {
-    Member {
-        replica: ReplicaId(replica),
-        node: node(number),
-        disk: disk(number),
-    }
+    Member::data(ReplicaId(replica), node(number), disk(number))
 }
 
 #[test]

@@ -12,11 +12,7 @@ use crate::{Group, MemberChanges, MoveStep, ReplicaMove};
 const LAST: LogIndex = LogIndex(9);
 
 fn members(numbers: &[u8]) -> Vec<Member> {
-    let member = |number: &u8| Member {
-        replica: ReplicaId(u64::from(*number)),
-        node: node(*number),
-        disk: disk(*number),
-    };
+    let member = |number: &u8| Member::data(ReplicaId(u64::from(*number)), node(*number), disk(*number));
     numbers.iter().map(member).collect()
 }
 
@@ -42,6 +38,8 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
             .collect(),
         silent: silent.iter().copied().map(ReplicaId).collect(),
         durable_revision: LAST,
+        is_witness_full: false,
+        mirrored: None,
         replica: ReplicaId(1),
         role: Role::Leader,
         leader: None,
@@ -99,7 +97,7 @@ fn change(members: &mut Membership, change: MemberChange) -> String {
             format!("promote {replica}")
         }
         MemberChange::Remove(_) => format!("remove {replica}"),
-        MemberChange::Salvage(_) => unreachable!("no step of a move is a salvage"),
+        MemberChange::Salvage(_) | MemberChange::Demote(_) => unreachable!("no step of a move is {change:?}"),
     }
 }
 

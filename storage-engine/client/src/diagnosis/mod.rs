@@ -9,6 +9,7 @@ mod observation;
 mod procedures;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +29,10 @@ use crate::words::printable;
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let mut found: Found = Found::default();
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
-    let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable);
+    let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable && !volume.witness_full);
     found.add_volumes("VolumesUnavailable", ["is unavailable", "are unavailable"], unavailable);
     losses(&mut found, seen);
+    witnesses::all(&mut found, &seen.cluster);
     if seen.cluster.meta_leader.is_empty() {
         let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
         found.add("NoMajority", sentence.to_owned(), &[]);

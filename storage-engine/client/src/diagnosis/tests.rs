@@ -44,6 +44,9 @@ const FAULTS: &[(&str, Change)] = &[
     ("BlocksLost", |it| measured(it).lost_s_ago = Some(1)),
     ("DiskFailed", |it| disk(it).state = "failed: gone".to_owned()),
     ("DiskFailed", |it| info(it).disks.clear()),
+    ("WitnessFull", |it| { volume(it).health = "unavailable".to_owned(); volume(it).witness_full = true; }),
+    ("OneCopy", |it| volume(it).one_copy = true),
+    ("WitnessFilling", |it| witness(it, 300_001)),
     ("DiskFailing", |it| disk(it).health.get_or_insert_default().symptoms.push(1)),
     ("DiskNearlyFull", |it| disk(it).state = "ok, nearly full".to_owned()),
     ("DiskFullSoon", |it| measured(it).growth_bytes_per_s = Some(1.0)),
@@ -108,6 +111,7 @@ const HARMLESS: &[Change] = &[
     |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
     |it| portal(it, Some("10.0.0.1:3260")),
     |it| portal(it, None),
+    |it| witness(it, 300_000),
     |it| quota(it, 7, 9),
     |it| quota(it, 0, 0),
     |it| { report(it, "CopyOverdue"); copy(it, "Primary 1 1 1000 900 1"); },
@@ -171,6 +175,19 @@ fn healthy() -> Observation {
 
 fn volume(seen: &mut Observation) -> &mut api::Volume {
     &mut seen.cluster.volumes[0]
+}
+
+/// Gives the volume a witness that stores so much on the node's disk.
+fn witness(seen: &mut Observation, allocated_bytes: u64) {
+    volume(seen).replicas.push(api::Replica {
+        witness: true,
+        disk_id: "d1".to_owned(),
+        status: Some(api::ReplicaStatus {
+            allocated_bytes,
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
 }
 
 /// Makes the node a portal of the volume.

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 
 #[derive(Default)]
 pub(crate) struct Directives {
     /// The nodes in this core's zone.
     zone: BTreeSet<NodeId>,
     iscsi_volumes: BTreeSet<GroupId>,
+    alone_volumes: BTreeSet<GroupId>,
+    joined_replicas: BTreeSet<ReplicaId>,
     are_rebuilds_paused: bool,
     is_draining: bool,
     avoids_leading: bool,
@@ -29,6 +31,24 @@ impl Directives {
 
     pub(crate) fn is_iscsi_volume(&self, group: GroupId) -> bool {
         self.iscsi_volumes.contains(&group)
+    }
+
+    pub(crate) fn set_alone_volumes(&mut self, groups: &BTreeSet<GroupId>) {
+        self.alone_volumes.clone_from(groups);
+    }
+
+    pub(crate) fn set_joined_replicas(&mut self, replicas: &BTreeSet<ReplicaId>) {
+        self.joined_replicas.clone_from(replicas);
+    }
+
+    /// Whether the member of a group with a witness is meant to vote.
+    pub(crate) fn has_joined(&self, replica: ReplicaId) -> bool {
+        self.joined_replicas.contains(&replica)
+    }
+
+    /// Whether the volume goes on with one copy when its witness is full.
+    pub(crate) fn may_go_alone(&self, group: GroupId) -> bool {
+        self.alone_volumes.contains(&group)
     }
 
     pub(crate) const fn pause_rebuilds(&mut self, are_paused: bool) {

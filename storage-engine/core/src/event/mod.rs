@@ -44,7 +44,7 @@ pub use self::row::{Row, Rows};
 pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
 pub use self::write_barrier::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep};
 pub use cairn_format::base::Base;
-pub use cairn_format::member::{Member, MemberChange, Salvage};
+pub use cairn_format::member::{Member, MemberChange, MemberKind, Salvage};
 
 /// Names a disk operation until its completion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -92,7 +92,7 @@ pub struct GroupSpec {
     pub size_blocks: u64,
     /// What it shows where it has nothing, if it was created as a clone: a snapshot that is on the same disks.
     pub base: Option<Base>,
-    /// The members at the beginning of its log: 1, 3 or 5.
+    /// The members at the beginning of its log: 1, 3 or 5. The last of three may be a witness.
     pub members: Vec<Member>,
 }
 
@@ -263,6 +263,11 @@ pub enum Command {
     /// The volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Replies at once, and holds until the core
     /// ends.
     SetIscsiVolumes(BTreeSet<GroupId>),
+    /// The volumes that go on with one copy when their witness is full, instead of waiting. Replies at once, and holds until the core ends.
+    SetAloneVolumes(BTreeSet<GroupId>),
+    /// The members of volumes with a witness that have finished joining. Only these are promoted again after a demotion. Replies at
+    /// once, and holds until the core ends.
+    SetJoinedReplicas(BTreeSet<ReplicaId>),
     /// Whether to keep as much free as earlier releases reserve, so that one could take writes on this disk at once. Replies at once, and
     /// holds until the core ends.
     KeepSpareSegments(bool),
@@ -470,6 +475,19 @@ pub struct GroupStatus {
     pub is_slowing_writes: bool,
     /// On the leader, voters that have not answered within an election time-out, or whose disks are stalled.
     pub silent: Vec<ReplicaId>,
+    /// If the replica is a witness: the index up to which it stores nothing.
+    pub mirrored: Option<LogIndex>,
+    /// On the leader, whether writes wait because a data replica is missing and the witness is full.
+    pub is_witness_full: bool,
+}
+
+impl GroupStatus {
+    /// Whether it leads a volume with a witness as the only data replica that votes.
+    pub fn has_one_copy(&self) -> bool {
+        self.role == Role::Leader
+            && self.membership.all().any(Member::is_witness)
+            && self.membership.data_voters().count() == 1
+    }
 }
 
 /// How far a replica is that receives a state.

@@ -19,6 +19,7 @@ use super::plan::RequestPiece;
 use super::{Client, Gateway, Part, PartKind, SentRequest};
 use crate::disk::DiskContext;
 use crate::event::Member;
+use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// Blocks of one part: a client may have to wait for a whole one.
@@ -128,7 +129,8 @@ impl Gateway {
     fn source(&self, context: &DiskContext) -> Option<Member> {
         let is_local = |member: &Member| member.disk == context.config.disk;
         let avoided = |member: &Member| self.background.avoided.get(&member.replica).copied();
-        let voters = self.voters.iter().copied();
+        let has_data = |member: &Member| !member.is_witness() || mutated!(context.seeded, WitnessServesReads);
+        let voters = self.voters.iter().copied().filter(has_data);
         voters
             .filter(|member| is_local(member) || context.links.is_up(member.disk))
             .min_by_key(|member| (avoided(member), self.is_leader(member.replica), !is_local(member)))

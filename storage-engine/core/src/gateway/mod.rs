@@ -637,9 +637,11 @@ impl Operation {
     }
 }
 
-/// The voter on this core's own disk, if there is one.
+/// The voter on this core's own disk, if there is one that has the data.
 fn local_voter(voters: &[Member], context: &DiskContext) -> Option<ReplicaId> {
-    let local = voters.iter().find(|member| member.disk == context.config.disk);
+    let local = voters
+        .iter()
+        .find(|member| member.disk == context.config.disk && !member.is_witness());
     local.map(|member| member.replica)
 }
 

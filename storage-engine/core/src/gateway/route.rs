@@ -406,7 +406,7 @@ impl Gateway {
         let mut near = self
             .voters
             .iter()
-            .filter(|voter| context.directives.is_in_zone(voter.node));
+            .filter(|voter| !voter.is_witness() && context.directives.is_in_zone(voter.node));
         if !near.clone().any(|voter| self.is_leader(voter.replica))
             && let Some(&Member { replica, .. }) = near.find(|voter| context.links.is_up(voter.disk))
         {

@@ -4,12 +4,14 @@
 //! the same ones; what a leader checks before it proposes only spares the log an entry that would be refused here.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
 use cairn_api::history::is_rewriting;
-use cairn_api::ids::{Epoch, LogIndex, NodeId};
-use cairn_format::entry::EntryHeader;
+use cairn_api::ids::{Epoch, LogIndex, NodeId, Term};
+use cairn_api::units::Lba;
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::member::MemberChange;
 use cairn_format::peer::GatewayResult;
 use raft::eraftpb::Entry;
@@ -37,6 +39,8 @@ pub(crate) enum ApplyOutcome {
     External,
     /// A change of the members, which the caller makes.
     Members(MemberChange),
+    /// It stands for an entry that the data replicas have. The caller raises the mirrored entry.
+    Elided,
     /// Has no effect on any replica.
     Void,
     /// The snapshot is there, made by this entry.
@@ -113,13 +117,21 @@ pub(crate) fn apply_header(
         | EntryHeader::Keep { .. }
         | EntryHeader::Revert { .. } => history::apply(header, index, map, (epoch, holder)),
         EntryHeader::Fill { lba, skip, block_crcs } => {
-            if map.fill_from_base(*lba, *skip, DiskBlock(payload_block), block_crcs) {
-                ApplyOutcome::Done
-            } else {
-                ApplyOutcome::Void
+            map.note_fill(index);
+            match map.fill_from_base(*lba, *skip, DiskBlock(payload_block), block_crcs) {
+                true => ApplyOutcome::Done,
+                false => ApplyOutcome::Void,
             }
         }
+        EntryHeader::Elided { filled } => apply_elided(filled.as_ref(), map),
     }
+}
+
+fn apply_elided(filled: Option<&Range<u64>>, map: &mut BlockMap) -> ApplyOutcome {
+    if let Some(filled) = filled {
+        map.fill_from_base(Lba(filled.start), filled.end - filled.start, DiskBlock(0), &[]);
+    }
+    ApplyOutcome::Elided
 }
 
 /// The leaves that are evicted and must be here before the entry is applied.
@@ -293,7 +305,9 @@ impl Group {
             ApplyOutcome::Done => GatewayResult::Done,
             ApplyOutcome::Attached(epoch) => GatewayResult::Attached { epoch },
             ApplyOutcome::Fenced(epoch) => GatewayResult::Failed(BlockError::Fenced { current: epoch.get() }),
-            ApplyOutcome::AttachLost | ApplyOutcome::Void | ApplyOutcome::Members(_) => GatewayResult::Retry,
+            ApplyOutcome::AttachLost | ApplyOutcome::Void | ApplyOutcome::Elided | ApplyOutcome::Members(_) => {
+                GatewayResult::Retry
+            }
             ApplyOutcome::Snapshot(at) => return super::snapshot::reply(context, self.spec.group, proposal.origin, at),
             ApplyOutcome::Spent => GatewayResult::Failed(super::snapshot::SPENT),
             ApplyOutcome::External => return self.external.expect_reply(entry.index, proposal.origin),
@@ -348,6 +362,11 @@ impl Group {
                 } else {
                     ApplyOutcome::Void
                 }
+            }
+            ApplyOutcome::Elided => {
+                let (index, term): (LogIndex, Term) = (LogIndex(entry.index), Term(entry.term));
+                self.map.raise_mirrored(EntryId { index, term });
+                outcome
             }
             ApplyOutcome::Snapshot(_) => {
                 // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.

@@ -16,7 +16,7 @@ use super::Group;
 use crate::disk::DiskContext;
 use crate::disk::base::{self, ShownContent};
 use crate::disk::pager::Unseen;
-use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply};
+use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply, Member};
 use crate::map::{Change, ChangeKind, ChangedRows, View};
 
 /// Leaves that one request looks at: those of 256 MiB of a full volume, so that whoever else waits for the core hardly notices.
@@ -32,6 +32,7 @@ impl Group {
         groups: &BTreeMap<GroupId, Self>,
         request: ChangesRequest,
     ) -> Result<CommandReply, Unseen<CommandError>> {
+        self.refuse_as_witness()?;
         let refuse = |reason: String| Unseen::Refused(CommandError::Refused(reason));
         let find = |snapshot: SnapshotId| {
             let view = self.map.snapshot(snapshot);
@@ -67,11 +68,20 @@ impl Group {
         }))
     }
 
+    fn refuse_as_witness(&self) -> Result<(), Unseen<CommandError>> {
+        if !self.map.is_witness() {
+            return Ok(());
+        }
+        let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
+        Err(Unseen::Refused(CommandError::NotLeader { leader }))
+    }
+
     /// The first part, from a block on, of what a revert would write now.
     pub(crate) fn changes_back(
         &self,
         ChangesRequest { to, lba, .. }: ChangesRequest,
     ) -> Result<CommandReply, Unseen<CommandError>> {
+        self.refuse_as_witness()?;
         let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
         let (target, size_blocks): (View<'_>, u64) =
             (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());

@@ -100,6 +100,10 @@ impl Group {
             let base = u64::from(context.config.timing.election_ticks);
             #[allow(clippy::cast_possible_truncation, reason = "a few dozen ticks")]
             let ticks = match self.catch_up.floor() {
+                // The witness's lease must have ended by then, because it would not campaign instead.
+                None if self.members.applied().has_voting_witness() && !self.map.is_witness() => {
+                    base + 2 + context.random_below(base / 4 + 1)
+                }
                 None => base + context.random_below(base / 2 + 1),
                 // It does not campaign, and must be free to vote before it would.
                 Some(_) => base + base / 2,

@@ -41,6 +41,7 @@ impl Group {
             return;
         }
         self.note_first_append(&wire);
+        self.note_candidate(context, &wire);
         self.hold_commit_back(&mut wire);
         self.cut_to_what_fits(context, &mut wire);
         self.note_response(context, &wire);
@@ -72,6 +73,7 @@ impl Group {
             };
             self.heard = HeardStamp { term, stamp_ns: latest };
             self.hear_demand(context, &wire);
+            self.hear_mirrored(context, &wire);
         }
     }
 
@@ -104,8 +106,9 @@ impl Group {
                 false
             }
             RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(context) && self.is_above_floor(wire),
+            RaftKind::TimeoutNow if self.map.is_witness() => false,
             RaftKind::TimeoutNow => !context.directives.is_draining() && !self.is_installing() && !self.is_renewed(),
-            RaftKind::Append => !context.log.is_exhausted() && !self.applied.is_backlog_full(),
+            RaftKind::Append => !context.log.is_exhausted() && !self.applied.is_backlog_full() && self.may_store(wire),
             _ => true,
         }
     }
@@ -116,6 +119,7 @@ impl Group {
             return;
         }
         self.succession.heard(wire);
+        self.note_answer_for_mirroring(context, wire);
         let room = Room {
             free_blocks: wire.free_blocks,
             room_blocks: wire.room_blocks,
@@ -157,12 +161,14 @@ impl Group {
             RaftKind::Append | RaftKind::Heartbeat => {
                 wire.stamp_ns = context.now.as_nanos();
                 self.tell_demand(context, &mut wire);
+                self.tell_mirrored(&mut wire);
             }
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
                 let room: Room = self.space_credit(context);
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
                 if wire.kind == RaftKind::HeartbeatResponse {
                     context.write_fitness(&mut wire);
+                    self.witnessing.tell_demotion(context.now, &mut wire);
                 }
                 if self.heard.term == wire.term.get() {
                     wire.stamp_ns = self.heard.stamp_ns;

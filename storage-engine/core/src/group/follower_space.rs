@@ -8,6 +8,7 @@ use cairn_api::units::BLOCK_BYTES;
 
 use super::leader_transfer::CLOSE_BYTES_MAX;
 use super::storage::GroupLog;
+use super::witness::WITNESS_LAG_MAX;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
@@ -225,6 +226,20 @@ impl FollowerSpace {
         })
     }
 
+    /// The room of a witness for more than it is still to be sent after `mirrored`; `None` if it has not said anything lately.
+    pub(super) fn of_witness(&self, replica: ReplicaId, mirrored: u64, heard_since: Timestamp) -> Option<Room> {
+        let heard: &Heard = self.heard.get(&replica).filter(|heard| heard.at >= heard_since)?;
+        Some(self.left_after(heard.room, heard.matched.max(mirrored)))
+    }
+
+    fn left_after(&self, room: Room, matched: u64) -> Room {
+        let under_way: u64 = self.under_way(matched);
+        Room {
+            free_blocks: room.free_blocks.saturating_sub(under_way),
+            room_blocks: room.room_blocks.saturating_sub(under_way),
+        }
+    }
+
     /// The room of a follower that counts; `None` for one that is evicted, stays behind, or has not said anything yet.
     pub(super) fn of(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
         let heard = self.heard.get(&replica)?;
@@ -232,11 +247,7 @@ impl FollowerSpace {
         if is_away || self.behind_since(replica, now).is_some() {
             return None;
         }
-        let under_way = self.under_way(heard.matched);
-        Some(Room {
-            free_blocks: heard.room.free_blocks.saturating_sub(under_way),
-            room_blocks: heard.room.room_blocks.saturating_sub(under_way),
-        })
+        Some(self.left_after(heard.room, heard.matched))
     }
 }
 
@@ -244,6 +255,14 @@ impl Group {
     /// A follower has responded. Its catch-up ends well within what a promotion or a leadership transfer allows, because on a full
     /// link it would stay as far behind as it is then. One that falls far behind is catching up again.
     pub(super) fn note_progress(&mut self, context: &DiskContext, replica: ReplicaId, room: Room, matched: u64) {
+        if let Some(withheld) = self.first_withheld(replica) {
+            // A witness is not behind for lacking what it was not sent.
+            let due: u64 = self.node.raft.raft_log.committed.min(withheld - 1);
+            let is_near = || matched + WITNESS_LAG_MAX / 2 >= due;
+            self.follower_space
+                .heard(replica, room, (matched, due), context.now, is_near);
+            return;
+        }
         let (store, committed): (&GroupLog, u64) = (self.node.store(), self.node.raft.raft_log.committed);
         let is_learner: bool = self
             .members

@@ -16,7 +16,7 @@ use super::points::headroom_blocks;
 use super::{Group, PROBE};
 use crate::disk::DiskContext;
 use crate::disk::beats::{Beat, Notice};
-use crate::event::Member;
+use crate::event::{Member, MemberKind};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -31,6 +31,7 @@ struct Partner {
     disk: DiskId,
     epoch: u64,
     is_included: bool,
+    is_witness: bool,
 }
 
 /// See the module.
@@ -129,11 +130,12 @@ impl Group {
             && !(self.is_transferring() || self.node.has_ready())
     }
 
-    /// Whether a leader can do without ticks, given the timely beats of its followers' disks.
-    fn may_lead_idly(&self, context: &DiskContext, beats: &[Beat]) -> bool {
+    /// Whether a leader can do without ticks, given the timely beats of its followers' disks, and which of those are of witnesses.
+    fn may_lead_idly(&self, context: &DiskContext, beats: &[(Beat, bool)]) -> bool {
         let mut rooms = beats
             .iter()
-            .map(|beat| beat.room)
+            .filter(|(_, is_witness)| !is_witness)
+            .map(|(beat, _)| beat.room)
             .chain([context.credit(self.spec.group)]);
         beats.len() >= self.members.applied().voters.len() / 2
             && (self.members.applied().voters.len() == 1 || !context.sheds_leadership())
@@ -176,8 +178,10 @@ impl Group {
                 .timely_beat(voter.disk)
                 .filter(|_| self.lease.last_answer(self.term(), voter.replica) >= Some(self.hibernation.woke_at))
                 .filter(|_| self.matched(voter.replica) == self.applied.index() && self.is_live(context, voter.replica))
+                .filter(|_| !voter.is_witness() || self.knows_mirrored(voter.replica))
+                .map(|beat| (beat, voter.is_witness()))
         };
-        let beats: Option<Vec<Beat>> = others
+        let beats: Option<Vec<(Beat, bool)>> = others
             .iter()
             .filter(|voter| context.links.is_up(voter.disk))
             .map(beat)
@@ -189,9 +193,12 @@ impl Group {
     }
 
     fn hibernate(&mut self, context: &mut DiskContext, partners: &[Member]) {
-        let partner = |&Member { replica, disk, .. }: &Member| Partner {
+        let partner = |&Member {
+                           replica, disk, kind, ..
+                       }: &Member| Partner {
             replica,
             disk,
+            is_witness: kind == MemberKind::Witness,
             epoch: context.rely_on(disk, self.spec.group),
             is_included: context.links.is_up(disk),
         };
@@ -244,7 +251,11 @@ impl Group {
         let may_stay = || match self.is_leader() {
             true => self.may_lead_idly(
                 context,
-                &Vec::from_iter(partners.iter().filter_map(|own| own.beat(context))),
+                &Vec::from_iter(
+                    partners
+                        .iter()
+                        .filter_map(|own| Some((own.beat(context)?, own.is_witness))),
+                ),
             ),
             false => partners.iter().all(|leader| context.hears_beats(leader.disk)),
         };

@@ -29,6 +29,7 @@ use cairn_format::peer::{RaftKind, RaftMessage};
 use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 
+use super::witness::WITNESS_LAG_MAX;
 use super::{BASE, Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::DiskContext;
 use crate::disk::fitness::Fitness;
@@ -40,9 +41,9 @@ const ATTEMPT_PAUSE: u32 = 5;
 /// A stalled disk must have waited so many times as long as its successor.
 const WAIT_RATIO: u32 = 3;
 /// A slow disk must take so many times as long as its successor.
-const SERVICE_TIME_RATIO: u32 = 10;
+pub(super) const SERVICE_TIME_RATIO: u32 = 10;
 /// No disk with a shorter service time is slow.
-const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
+pub(super) const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
 /// A stalled replica lets so many election time-outs pass before it campaigns.
 const CAMPAIGNS_SKIPPED: u32 = 2;
 
@@ -72,6 +73,13 @@ impl Succession {
         self.fitness.get(&replica).is_some_and(|fitness| fitness.is_stalled)
     }
 
+    /// What a follower has said that an operation takes on its disk; zero if unknown.
+    pub(super) fn service_time(&self, replica: ReplicaId) -> Duration {
+        self.fitness
+            .get(&replica)
+            .map_or(Duration::ZERO, |fitness| fitness.service_time)
+    }
+
     /// Whether a follower has said that it would take over.
     pub(super) fn is_willing(&self, replica: ReplicaId) -> bool {
         self.fitness.get(&replica).is_some_and(|fitness| !fitness.avoids)
@@ -85,9 +93,10 @@ impl Succession {
 impl Group {
     /// Hands leadership to `to`; true if the attempt was started.
     pub(crate) fn transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
-        // A stalled leader applies nothing, and finishes nothing.
+        // A stalled leader applies nothing, and finishes nothing. Neither does a witness.
         let is_settled: bool = self.leads_with_all_applied() && !self.members.is_swapping();
-        let may_leave: bool = is_settled || (self.is_leader() && context.latency.is_stalled(context.now));
+        let must_leave: bool = self.map.is_witness() || context.latency.is_stalled(context.now);
+        let may_leave: bool = is_settled || (self.is_leader() && must_leave);
         let leads = may_leave && !self.is_transferring() && to != self.replica;
         let reachable =
             self.members.applied().is_voter(to) && self.address(to).is_some_and(|disk| context.links.is_up(disk));
@@ -98,6 +107,7 @@ impl Group {
             .get(to.get())
             .is_some_and(|progress| progress.recent_active);
         if !(leads && reachable && active && self.is_close(to))
+            || self.members.applied().is_witness(to)
             || self.succession.is_stalled(to)
             || self.is_too_delayed_to_lead(context, to)
         {
@@ -115,6 +125,7 @@ impl Group {
 
     fn successor_among(&self, context: &DiskContext, is_fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
         self.other_voters()
+            .filter(|voter| !self.members.applied().is_witness(*voter))
             .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| context.links.is_up(disk)))
             .max_by_key(|voter| {
                 let avoids: bool = self.succession.fitness.get(voter).is_some_and(|fitness| fitness.avoids);
@@ -130,6 +141,9 @@ impl Group {
         let (matched, committed): (u64, u64) = (self.matched(replica), self.node.raft.raft_log.committed);
         let bytes = |index: u64| Some(self.entry_bytes(index, &self.node.store().get(index)?.header));
         let is_in_log: bool = matched.max(BASE) >= self.node.store().truncated();
+        if self.members.applied().is_witness(replica) {
+            return is_in_log && matched + WITNESS_LAG_MAX >= committed;
+        }
         is_in_log
             && matched + MESSAGES_IN_FLIGHT_MAX as u64 >= committed
             && (matched + 1..=committed).filter_map(bytes).sum::<usize>() <= CLOSE_BYTES_MAX
@@ -221,7 +235,8 @@ impl Group {
         let is_early: bool = self.succession.campaigns_skipped < CAMPAIGNS_SKIPPED;
         let skips: bool = context.latency.are_writes_hung(context.now)
             || (context.latency.is_stalled(context.now) && is_early)
-            || self.reach.abstains(context.now);
+            || self.reach.abstains(context.now)
+            || (self.map.is_witness() && !self.witnessing.is_needed(context.now));
         self.succession.campaigns_skipped = if skips && is_early {
             self.succession.campaigns_skipped + 1
         } else {

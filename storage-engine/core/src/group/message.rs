@@ -222,11 +222,11 @@ mod tests {
 
     #[test]
     fn a_change_is_one_to_raft_wherever_its_entry_comes_from() {
-        let change = MemberChange::AddLearner(Member {
-            replica: ReplicaId(4),
-            node: NodeId::from_bytes([4; 16]),
-            disk: DiskId::from_bytes([4; 16]),
-        });
+        let change = MemberChange::AddLearner(Member::data(
+            ReplicaId(4),
+            NodeId::from_bytes([4; 16]),
+            DiskId::from_bytes([4; 16]),
+        ));
         let header = EntryHeader::Members { change }.encode();
         let stored = raft_entry(9, 6, &header);
         assert_eq!(stored.get_entry_type(), EntryType::EntryConfChangeV2);

@@ -46,6 +46,7 @@ mod storage;
 mod table;
 mod uncommitted;
 mod window;
+mod witness;
 mod write_barrier;
 
 use std::collections::BTreeMap;
@@ -104,6 +105,7 @@ pub(crate) struct Group {
     fetches: fetch::Fetches,
     uncommitted: uncommitted::Uncommitted,
     catch_up: catch_up::CatchUp,
+    witnessing: witness::Witnessing,
 
     // The volume, or the external state machine.
     map: BlockMap,
@@ -155,15 +157,18 @@ impl Recovered {
 
     /// A replica that has nothing yet.
     pub(crate) fn empty(spec: GroupSpec, replica: ReplicaId) -> Self {
+        let (mut map, membership): (BlockMap, Membership) =
+            (BlockMap::new(spec.size_blocks), Membership::of(&spec.members));
+        map.set_base(spec.base, 0);
+        // A witness that joins later learns what it is from its first state.
+        if membership.is_witness(replica) {
+            map.set_mirrored(BASE_ENTRY, BASE_ENTRY.index);
+        }
         Self {
             log: GroupLog::new(),
-            map: {
-                let mut map = BlockMap::new(spec.size_blocks);
-                map.set_base(spec.base, 0);
-                map
-            },
+            map,
             floor: None,
-            membership: Membership::of(&spec.members),
+            membership,
             spec,
             replica,
             epoch: Epoch(0),
@@ -236,6 +241,7 @@ impl Group {
             fetches: fetch::Fetches::default(),
             uncommitted: uncommitted::Uncommitted::default(),
             catch_up: catch_up::CatchUp::new(found.floor),
+            witnessing: witness::Witnessing::default(),
             map: with_seeded_faults(found.map, context),
             attachment: attachment::Attachment::new(found.epoch, found.holder, found.reservations, context.now),
             admission: admission::Admission::default(),
@@ -272,9 +278,9 @@ impl Group {
         self.spec.size_blocks == 0
     }
 
-    /// A leader that has applied an entry of its own term knows all that was committed before it.
+    /// A leader that has applied an entry of its own term knows all that was committed before it, unless it is a witness.
     fn leads_with_all_applied(&self) -> bool {
-        self.is_leader() && self.applied.term() == self.term()
+        self.is_leader() && self.applied.term() == self.term() && !self.map.is_witness()
     }
 
     fn is_transferring(&self) -> bool {
@@ -287,6 +293,7 @@ impl Group {
         self.expire_reads(context);
         self.tick_receiver(context);
         self.tick_leading(context);
+        self.tick_mirroring(context);
         self.tick_succession(context);
         self.tick_reach(context);
         self.tick_lack(context);
@@ -323,6 +330,7 @@ impl Group {
         self.follower_space.clear();
         self.admission.begin_leading();
         self.succession = leader_transfer::Succession::default();
+        self.begin_mirroring(context);
     }
 
     fn stop_leading(&mut self, context: &mut DiskContext) {
@@ -331,6 +339,7 @@ impl Group {
         self.stop_replicating(context);
         self.history = revert::History::default();
         self.drop_mark();
+        self.witnessing.stop_leading();
     }
 
     /// The replica is about to be dropped: nobody waits for it any longer.

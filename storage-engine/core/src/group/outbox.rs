@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_format::entry::BlockCrcs;
+use cairn_format::entry::{BlockCrcs, EntryHeader};
 use cairn_format::peer::{PeerEntry, RaftMessage, RepairSource};
 
 use super::Group;
@@ -35,7 +35,7 @@ fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Option<Vec<Pi
     for (piece, entry) in entries.iter_mut().enumerate() {
         let (index, term): (u64, u64) = (entry.index.get(), entry.term.get());
         let kept: Option<&LogEntry> = store.get(index).filter(|kept| kept.term == term);
-        if let Some(kept) = kept.filter(|kept| !kept.payload.is_empty()) {
+        if let Some(kept) = kept.filter(|kept| !kept.payload.is_empty() && !EntryHeader::is_elided(&entry.header)) {
             entry.payload = kept.payload.clone();
         } else if let blocks @ 1.. = payload_blocks(&entry.header).ok()? {
             let block: u64 = match kept {

@@ -79,7 +79,7 @@ impl Group {
 
     fn has_headroom(&self, context: &DiskContext) -> bool {
         let headroom: u64 = headroom_blocks(context);
-        self.all_have(context, |room| room.room_blocks >= headroom)
+        self.all_data_have(context, |room| room.room_blocks >= headroom)
     }
 
     /// Drops points for space, or for snapshots.
@@ -91,7 +91,7 @@ impl Group {
         {
             return;
         }
-        let count: usize = if self.all_have(context, |room| room.room_blocks >= ENTRY_BLOCKS_MAX.into()) {
+        let count: usize = if self.all_data_have(context, |room| room.room_blocks >= ENTRY_BLOCKS_MAX.into()) {
             let for_space: bool = !self.map.is_merging() && !self.has_headroom(context);
             self.map
                 .snapshot_count()

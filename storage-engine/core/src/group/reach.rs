@@ -186,7 +186,8 @@ impl Group {
 
     /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
     pub(super) fn ask_to_lead(&mut self, context: &mut DiskContext, sake: ReplicaId) {
-        let is_able: bool = !context.directives.is_draining() && !context.latency.is_stalled(context.now);
+        let is_able: bool =
+            !self.map.is_witness() && !context.directives.is_draining() && !context.latency.is_stalled(context.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.replica)
             && is_able
             && context.now >= self.reach.next_request

@@ -90,9 +90,7 @@ impl Group {
             self.note_read_states(context, Vec::new());
             self.finish_salvage(context);
         }
-        self.try_install(context);
-        self.serve_streams(context);
-        self.admit_delayed_writes(context);
+        self.advance_before_ready(context);
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             let (number, term): (u64, u64) = (ready.number(), self.term());
@@ -147,11 +145,22 @@ impl Group {
             self.finish_salvage(context);
         }
         self.acknowledge_committed(context);
+        self.follow_mirrored(context);
         self.unstage(context);
         self.pace_followers(context);
         self.truncate_log(context);
         self.prepare_next_appends(context);
         self.deliver_external(context);
+    }
+
+    /// What may make more ready.
+    #[inline]
+    fn advance_before_ready(&mut self, context: &mut DiskContext) {
+        self.watch_data_voters(context);
+        self.try_install(context);
+        self.serve_streams(context);
+        self.admit_delayed_writes(context);
+        self.hand_over_from_witness(context);
     }
 
     /// Writes entries to the log; the record of the last one.

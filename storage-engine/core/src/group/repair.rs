@@ -1,6 +1,6 @@
 //! A group's part in block repair: which peers to ask for lost blocks, and where to find those that peers ask for.
 
-use cairn_api::ids::DiskId;
+use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_api::units::Lba;
 use cairn_format::entry::{BlockCrcs, EntryId};
 use cairn_format::peer::{PeerMessage, RepairRefusal, RepairRequest, RepairSource, WantedBlock};
@@ -16,7 +16,9 @@ use crate::map::Slot;
 impl Group {
     /// Asks the other voters for what this disk has lost: whether nobody has it any more does not depend on a learner.
     pub(crate) fn find_lost(&self, context: &mut DiskContext, loss: &Loss, consumer: Consumer) {
-        let peers = self.other_voters().filter_map(|voter| self.address(voter)).collect();
+        let mut voters: Vec<ReplicaId> = self.other_voters().collect();
+        voters.sort_by_key(|voter| self.members.applied().is_witness(*voter));
+        let peers = voters.into_iter().filter_map(|voter| self.address(voter)).collect();
         context.repair(loss, peers, consumer);
     }
 
@@ -68,7 +70,11 @@ impl Group {
             _ => None,
         });
         let best: Option<u64> = matching.min_by_key(|block| context.repairs.is_corrupt(*block));
-        best.map_or(LostBlock::Absent, LostBlock::Disk)
+        let none: LostBlock = match self.map.is_witness() {
+            true => LostBlock::Mirrored,
+            false => LostBlock::Absent,
+        };
+        best.map_or(none, LostBlock::Disk)
     }
 
     /// The first applied command of the meta group from an index on, with the place and the checksums of its payload.
@@ -86,6 +92,9 @@ impl Group {
     fn answer_from_log(&self, context: &mut DiskContext, from: DiskId, request: RepairRequest, wanted: EntryId) {
         let EntryId { index, term } = wanted;
         let store = self.node.store();
+        if self.map.mirrored().is_some_and(|mirrored| index <= mirrored.index) {
+            return context.serve_repair(from, &request, vec![LostBlock::Mirrored; request.blocks.len()]);
+        }
         if store.term_at(index.get()) != Some(term.get()) {
             return context.refuse_repair(from, &request, RepairRefusal::Absent);
         }

@@ -184,6 +184,9 @@ impl Group {
         if self.is_held(context) && !mutated!(context.seeded, HoldForgotten) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
+        if self.waits_for_witness(context, header) {
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
+        }
         let blocks = u64::from(header.payload_blocks());
         if let EntryHeader::Write { lba, block_crcs, .. } = header {
             match self.refuse_for_room(context, *lba, blocks) {

@@ -63,7 +63,7 @@ impl Group {
     /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
     pub(super) fn salvage(&mut self, context: &mut DiskContext, id: CommandId, mut salvage: Salvage) {
         self.salvaging.waiting.take_if(|waiting| *waiting == id);
-        if let Some(reason) = self.refuse_salvage(&salvage) {
+        if let Some(reason) = self.refuse_salvage(context, &salvage) {
             return context.end_command(id, Err(CommandError::Refused(reason)));
         }
         self.carrying.lift_fence();
@@ -109,7 +109,7 @@ impl Group {
         self.step_down();
     }
 
-    fn refuse_salvage(&self, salvage: &Salvage) -> Option<String> {
+    fn refuse_salvage(&self, context: &DiskContext, salvage: &Salvage) -> Option<String> {
         let (group, replica) = (self.spec.group, self.replica);
         if self.is_external() || salvage.survivor.replica != replica {
             Some(format!(
@@ -117,6 +117,12 @@ impl Group {
             ))
         } else if self.members.applied().generation() > salvage.generation {
             Some(format!("group {group} was salvaged again since"))
+        } else if (self.map.is_witness() || salvage.survivor.is_witness())
+            && !mutated!(context.seeded, WitnessSurvivesSalvage)
+        {
+            Some(format!(
+                "replica {replica} of group {group} is a witness, which does not have the volume's data"
+            ))
         } else if self.is_renewed() {
             Some(format!(
                 "replica {replica} of group {group} has discarded its data for a rebuild"

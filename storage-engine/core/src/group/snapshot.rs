@@ -93,9 +93,9 @@ impl Group {
         self.propose(context, Origin::Command(id), header, bytes::Bytes::new());
     }
 
-    /// Whether a deleted snapshot is still to be merged away, or a transfer has a step to take.
+    /// Whether a deleted snapshot is still to be merged away, a transfer has a step to take, or a witness has slots to free.
     pub(crate) fn is_merging(&self) -> bool {
-        self.map.is_merging() || self.has_transfer_step()
+        self.map.is_merging() || self.has_transfer_step() || self.map.is_freeing_mirrored()
     }
 
     /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
@@ -110,14 +110,17 @@ impl Group {
         if self.has_transfer_step() {
             return self.transfer_step(context, slots_max).then(|| self.is_merging());
         }
+        if self.map.is_freeing_mirrored() && !self.map.is_merging() {
+            return self.free_mirrored(context, slots_max).then(|| self.is_merging());
+        }
         let missing = self.map.evicted_for_merge(slots_max);
         if !missing.is_empty() {
             context.load(self.spec.group, &self.map, missing);
             return None;
         }
-        let has_more = self.map.merge_step(slots_max);
+        self.map.merge_step(slots_max);
         self.account(context);
-        Some(has_more)
+        Some(self.is_merging())
     }
 }
 

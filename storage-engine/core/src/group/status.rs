@@ -53,6 +53,8 @@ impl Group {
             backlogs: self.backlogs(context),
             is_slowing_writes: self.catch_up.is_slowing(context.now),
             silent: self.silent(context),
+            mirrored: self.map.mirrored().map(|entry| entry.index),
+            is_witness_full: self.is_witness_full(context.now),
             matched: if self.is_leader() {
                 others.map(matched).collect()
             } else {

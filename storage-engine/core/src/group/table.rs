@@ -63,6 +63,7 @@ impl Group {
             snapshot_last: self.map.snapshot_last(),
             created_sequence: self.created_sequence,
             cut: log.cut().cloned(),
+            mirrored: self.map.mirrored(),
             kept: if self.is_external() {
                 self.kept_to(begins)
             } else {
@@ -108,8 +109,8 @@ impl Group {
             return None;
         }
         let store = self.node.store();
-        let progress = self.node.raft.prs().iter();
-        let matched = progress.map(|(_, progress)| progress.matched);
+        let data = self.members.applied().all().filter(|member| !member.is_witness());
+        let matched = data.map(|member| self.matched(member.replica));
         store.frame_behind(matched.filter(|matched| *matched >= store.truncated()).min()?)
     }
 
@@ -241,6 +242,9 @@ impl Recovered {
         };
         let mut map: BlockMap = BlockMap::restored(table.size_blocks, base, &table.snapshots, table.snapshot_last);
         map.restore_transfer(catching_up.and_then(|own| own.transfer));
+        if let Some(mirrored) = table.mirrored {
+            map.set_mirrored(mirrored, table.applied.index);
+        }
         Self {
             spec: GroupSpec {
                 group: table.group,

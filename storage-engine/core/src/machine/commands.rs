@@ -13,7 +13,7 @@ use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
     AttachmentChange, ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Report, ScrubRequest,
 };
-use crate::event::{HistoryStep, RebuildLimit};
+use crate::event::{HistoryStep, Member, RebuildLimit};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
 use crate::log::{Record, Ticket};
@@ -238,6 +238,14 @@ impl Running {
                 self.context.directives.set_iscsi_volumes(groups);
                 CommandReply::Done
             }
+            Command::SetAloneVolumes(groups) => {
+                self.context.directives.set_alone_volumes(groups);
+                CommandReply::Done
+            }
+            Command::SetJoinedReplicas(replicas) => {
+                self.context.directives.set_joined_replicas(replicas);
+                CommandReply::Done
+            }
             Command::KeepSpareSegments(keeps) => {
                 self.context.ledger.keep_spare(*keeps);
                 CommandReply::Done
@@ -334,7 +342,8 @@ impl Running {
                 "the replica numbers of group {group} are not distinct and above 0"
             ));
         }
-        if let Some(problem) = refuse_replica(spec, replica, self.context.config.disk) {
+        if let Some(problem) = refuse_witness(spec).or_else(|| refuse_replica(spec, replica, self.context.config.disk))
+        {
             return Some(problem);
         }
         if let Some(base) = spec.base
@@ -471,6 +480,16 @@ impl Running {
             self.context.end_command(id, Ok(CommandReply::Done));
         }
     }
+}
+
+fn refuse_witness(spec: &GroupSpec) -> Option<String> {
+    let first: usize = spec.members.iter().position(Member::is_witness)?;
+    (spec.size_blocks == 0 || (first, spec.members.len()) != (2, 3)).then(|| {
+        format!(
+            "group {} has a witness: only the last of a volume's three members may be one",
+            spec.group
+        )
+    })
 }
 
 /// Why a disk cannot hold this replica, if so.

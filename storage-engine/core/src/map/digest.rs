@@ -67,9 +67,24 @@ impl Digest {
 impl View<'_> {
     /// CRC32C over the address, birth and checksum of every block with data, and over every row of zeros, in order.
     pub fn digest(self) -> u32 {
+        self.digest_from(0)
+    }
+
+    /// The same, without the tombstones below a fill position. They hide nothing, and a witness's changes may leave one for a hole.
+    fn digest_from(self, filled_blocks: u64) -> u32 {
         let mut digest = Digest::default();
         for span in self.spans(0..self.size_blocks().next_multiple_of(LEAF_SLOTS)) {
-            digest.piece(span.lba, &span.piece);
+            let mut piece: Piece<'_> = span.piece;
+            let lba: u64 = match piece.content {
+                Content::Trimmed => span.lba.max(filled_blocks),
+                _ => span.lba,
+            };
+            piece.slots = piece
+                .slots
+                .saturating_sub(usize::try_from(lba - span.lba).unwrap_or(usize::MAX));
+            if piece.slots > 0 {
+                digest.piece(lba, &piece);
+            }
         }
         digest.end_row();
         digest.crc
@@ -80,11 +95,13 @@ impl BlockMap {
     /// The digest of the volume as it is, continued by id, index and digest of every snapshot.
     pub fn digest(&self) -> u32 {
         let mut digest = Digest {
-            crc: self.now().digest(),
+            crc: self.now().digest_from(self.filled_blocks()),
             row: None,
         };
         for snapshot in self.snapshots() {
-            let view = self.snapshot(snapshot.id).map_or(0, View::digest);
+            let view = self
+                .snapshot(snapshot.id)
+                .map_or(0, |view| view.digest_from(self.filled_blocks()));
             digest.add(&[snapshot.id.get(), snapshot.at.get(), u64::from(view)]);
         }
         digest.crc

@@ -76,7 +76,7 @@ impl BlockMap {
     }
 
     /// Fills slots of one leaf.
-    fn fill_leaf(&mut self, number: u64, slots: Range<usize>, first: DiskBlock, crcs: &[u32]) {
+    pub(super) fn fill_leaf(&mut self, number: u64, slots: Range<usize>, first: DiskBlock, crcs: &[u32]) {
         let origin: usize = slots.start;
         for (range, time) in self.newest_times_of_base(number, slots) {
             let offset: usize = range.start - origin;

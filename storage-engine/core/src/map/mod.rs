@@ -55,6 +55,7 @@ mod transfer;
 mod versions;
 mod view;
 mod volume;
+mod witness;
 
 #[cfg(test)]
 mod tests;

@@ -27,7 +27,7 @@ use super::{BlockMap, DiskBlock, DiskRun};
 use crate::mutation::mutated;
 
 /// Visiting the leaves of one number takes as long as restaging so many slots.
-const LEAF_COST: u64 = 32;
+pub(super) const LEAF_COST: u64 = 32;
 
 /// A row of a state, whose data is on this disk.
 #[derive(Clone, Debug)]
@@ -176,6 +176,19 @@ impl BlockMap {
         cost
     }
 
+    /// Frees the slots of all times whose birth is as asked, in the leaves of `number`, which must be in memory. Returns the cost in slots.
+    pub(super) fn free_born(&mut self, number: u64, is_freed: impl Fn(u64) -> bool) -> u64 {
+        let (mut moves, mut cost): (Moves, u64) = (Moves::default(), LEAF_COST);
+        for cell in self.cells(number, 0..SLOTS) {
+            cost += 1;
+            if is_freed(cell.piece.birth) {
+                moves.add(&cell, None);
+            }
+        }
+        self.make(number, &moves, |_| ());
+        cost + moves.list.len() as u64
+    }
+
     fn cells(&self, number: u64, slots: Range<usize>) -> impl Iterator<Item = Cell<'_>> {
         self.leaves_at(number, 0).flat_map(move |(owner, leaf)| {
             let time: u64 = match owner {
@@ -318,6 +331,11 @@ impl StagedRow {
         row.lba.0 % LEAF_SLOTS + u64::from(row.slots) <= LEAF_SLOTS
     }
 
+    /// Its slots in the leaves of `number`. Data that was not sent is a hole.
+    pub(super) fn piece(&self, number: u64) -> Piece<'_> {
+        self.cell(number).piece
+    }
+
     fn cell(&self, number: u64) -> Cell<'_> {
         let content: Content<'_> = match &self.row.content {
             RowContent::Data(crcs) => Content::Data {
@@ -354,7 +372,7 @@ const fn leaf_of(time: u64, number: u64) -> LeafId {
     }
 }
 
-fn part_of(content: Content<'_>, skipped: usize, slots: usize) -> Content<'_> {
+pub(super) fn part_of(content: Content<'_>, skipped: usize, slots: usize) -> Content<'_> {
     match content {
         Content::Data { block, crcs } => Content::Data {
             block: block.advance(skipped as u64),

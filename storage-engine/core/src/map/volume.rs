@@ -14,6 +14,7 @@ use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 use super::paging::Marks;
 use super::runs::Runs;
 use super::space::Counts;
+use super::witness::Mirror;
 use super::{DiskBlock, MapRun, Slot, patch};
 use crate::mutation::{Seeded, mutated};
 
@@ -38,6 +39,7 @@ pub struct BlockMap {
     pub(super) marks: Marks,
     pub(super) absent: Absent,
     pub(super) transfer: Option<Box<Transfer>>,
+    pub(super) witness: Option<Box<Mirror>>,
 }
 
 impl BlockMap {
@@ -54,6 +56,7 @@ impl BlockMap {
             marks: Marks::default(),
             absent: Absent::default(),
             transfer: None,
+            witness: None,
         }
     }
 
@@ -148,6 +151,7 @@ impl BlockMap {
             return self.zero_range(lba.0..end, Content::Zero, birth.get());
         }
         let shown = match self.base_range() {
+            _ if self.is_witness() && !mutated!(self.seeded, WitnessForgetsTrims) => lba.0..end,
             _ if mutated!(self.seeded, TrimShowsBase) => lba.0..lba.0,
             base => base.start.clamp(lba.0, end)..base.end.clamp(lba.0, end),
         };
@@ -189,8 +193,20 @@ impl BlockMap {
 
     /// Changes slots of one leaf of the head, making it if it is not there and dropping it if nothing is left.
     pub(super) fn fill(&mut self, number: u64, slots: Range<usize>, content: Content<'_>, birth: u64) {
+        self.replace(number, slots, content, birth, self.heir());
+    }
+
+    /// The same, with the snapshot that gets what is replaced.
+    #[inline]
+    pub(super) fn replace(
+        &mut self,
+        number: u64,
+        slots: Range<usize>,
+        content: Content<'_>,
+        birth: u64,
+        heir: Option<Heir>,
+    ) {
         if let Some(leaf) = self.head.leaves.here(number) {
-            let heir = self.heir();
             for piece in leaf.pieces(slots.clone()) {
                 let counts = &mut self.head.counts;
                 let (deltas, marks) = (&mut self.deltas, &mut self.marks);

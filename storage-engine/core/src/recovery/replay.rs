@@ -6,12 +6,14 @@
 //! A membership change also proves a commit: a leader proposes one only after it has applied the previous one. Without this rule, a
 //! replica whose hard state lagged could start with a configuration more than one change behind its log. It could then be elected by a
 //! quorum that does not intersect those of the current configuration (`group::members`).
+//!
+//! An elided entry proves its own commit. So a witness never leads with one that it has not applied, and would have to send on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
 use cairn_api::units::Lba;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::MovedRun;
@@ -338,7 +340,7 @@ impl Replay {
                     change: MemberChange::Salvage(_)
                 })
             );
-        let term: u64 = entry.term;
+        let (term, is_elided): (u64, bool) = (entry.term, EntryHeader::is_elided(&entry.header));
         found.log.append(index, entry);
         if is_salvage {
             // It is committed by being there. The hard state that says so, and has its term, may have been lost with the next frame.
@@ -355,6 +357,9 @@ impl Replay {
         }
         if is_change && let Some(before) = self.changes.insert(group, index) {
             self.committed(group, before);
+        }
+        if is_elided {
+            self.committed(group, index);
         }
     }
 
@@ -400,6 +405,7 @@ impl Replay {
             Some(Err(problem)) => {
                 return self.complain(format!("the state of group {group} at {}: {problem}", state.index));
             }
+            None if state.is_witness(found.replica) => found.map.install_mirrored(LogIndex(found.applied), state),
             None if found.map.transfer().and_then(Transfer::completed) == Some(state.last()) => {
                 found.map.install_transfer(state);
             }
@@ -578,6 +584,10 @@ fn apply_to(
                 footprint.segments.born(DiskRun::new(payload_block, blocks));
                 footprint.account(&mut found.map);
             }
+            if outcome == ApplyOutcome::Elided {
+                let (index, term): (LogIndex, Term) = (LogIndex(index), Term(entry.term));
+                found.map.raise_mirrored(EntryId { index, term });
+            }
             if let ApplyOutcome::Members(change) = outcome
                 && !mutated!(seeded, MembersForgotten)
             {
@@ -696,11 +706,11 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     fn member(number: u8) -> Member {
-        Member {
-            replica: ReplicaId(u64::from(number)),
-            node: NodeId::from_bytes([number; 16]),
-            disk: DiskId::from_bytes([number; 16]),
-        }
+        Member::data(
+            ReplicaId(u64::from(number)),
+            NodeId::from_bytes([number; 16]),
+            DiskId::from_bytes([number; 16]),
+        )
     }
 
     fn footprint() -> MapFootprint {

@@ -55,14 +55,14 @@ impl AskedClone {
             created_unix_s: now_unix_s(),
         };
         let replicas = match request.replicas {
-            0 => volume.replicas.len(),
+            0 => volume.shape().data,
             count => usize::try_from(count).unwrap_or(usize::MAX),
         };
-        if replicas != volume.replicas.len() && replicas != volume.replicas_wanted() {
+        if replicas != volume.shape().data && replicas != volume.replicas_wanted() {
             return Err(Status::invalid_argument(format!(
                 "replicas is {replicas}, and a clone has as many as its source: volume '{}' has {}",
                 volume.name,
-                volume.replicas.len()
+                volume.shape().data
             )));
         }
         // Who does not name a size, and asks again after the source has grown, means the clone that is there.

@@ -16,6 +16,7 @@ use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::with_room_for;
+use cairn_catalogue::shape::WITNESS_COUNT;
 use cairn_catalogue::{
     Catalogue, Command, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, Terms,
     Tier, Update, VolumePhase, VolumePolicy,
@@ -133,13 +134,15 @@ async fn policy(
     Update::new(GroupId::default(), &policy.terms, &chosen)
         .apply_to(&mut policy)
         .map_err(refuse)?;
-    let needed: Feature = if policy.labels.len() > LABELS_MAX {
+    let needed: Feature = if volume.replicas == WITNESS_COUNT {
+        Feature::Witness
+    } else if policy.labels.len() > LABELS_MAX {
         Feature::Spec
     } else {
         Feature::Tenancy
     };
     if !feature_gates::are_known(engine, &engine.meta.view(), needed) {
-        if policy == VolumePolicy::default() {
+        if policy == VolumePolicy::default() && needed != Feature::Witness {
             return Ok(None);
         }
         feature_gates::catalogue_with(engine, needed).await?;
@@ -186,7 +189,7 @@ async fn plan(
         is_strict: request.strict_spread,
         // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
         size_bytes: if request.near_only { 0 } else { request.size_bytes },
-        ..PlacementRequest::new(replicas, &request.pool)
+        ..PlacementRequest::of_volume(replicas, &request.pool)
     };
     let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
     let place = |seen: Observation, told: &[observe::Answer]| {
@@ -205,7 +208,7 @@ async fn plan(
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: request.size_bytes,
-        writable_bytes: writable_bytes(&seen, &places, request.size_bytes),
+        writable_bytes: writable_bytes(&seen, &places[..replicas], request.size_bytes),
         places,
         pool: pool_or_default(request.pool.clone()),
         warm_pool: None,

@@ -221,7 +221,7 @@ async fn from_another(
     volume: &VolumeRecord,
     request: &api::DiffSnapshotsRequest,
 ) -> Result<Response<DiffStream>, Status> {
-    let holders: BTreeSet<NodeId> = volume.replicas.iter().map(|replica| replica.node).collect();
+    let holders: BTreeSet<NodeId> = volume.data_replicas().map(|replica| replica.node).collect();
     let mut last = Status::unavailable(format!("no engine with a replica of volume '{}' answers", volume.name));
     for node in catalogue.nodes.values() {
         if node.id == engine.node() || !holders.contains(&node.id) {

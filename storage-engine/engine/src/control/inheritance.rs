@@ -96,7 +96,7 @@ fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
     let wish: PlacementRequest<'_> = PlacementRequest {
         zones: &wanted.zones,
         is_strict: spec.spread == Some(true),
-        ..PlacementRequest::new(spec.replicas.unwrap_or(1) as usize, &pool)
+        ..PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool)
     };
     placement::place(catalogue, &ideal, &wish).is_ok()
         && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()

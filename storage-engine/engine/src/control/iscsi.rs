@@ -173,7 +173,7 @@ async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRec
         });
     }
     let known = |node: &NodeRecord| before.iter().find(|portal| portal.node == node.name);
-    let has_replica = |node: &NodeRecord| volume.replicas.iter().any(|replica| replica.node == node.id);
+    let has_replica = |node: &NodeRecord| volume.data_replicas().any(|replica| replica.node == node.id);
     let mut nodes: Vec<(NodeRecord, Option<String>)> = probes.join_all().await;
     nodes.sort_by_key(|(node, _)| (known(node).is_none(), !has_replica(node), node.name.clone()));
     // A removed portal's registrations may still name its port, so low numbers are reused last.

@@ -51,7 +51,7 @@ pub(super) async fn fence(
 /// Tries each node's name, because a report of the holder may be outdated, and a detachment without a name could hit another kind of client.
 async fn detach_server(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
     let mut nodes: Vec<&NodeRecord> = catalogue.nodes.values().collect();
-    nodes.sort_by_key(|node| !volume.replicas.iter().any(|replica| replica.node == node.id));
+    nodes.sort_by_key(|node| !volume.data_replicas().any(|replica| replica.node == node.id));
     for node in nodes {
         let request: api::DetachVolumeRequest = api::DetachVolumeRequest {
             name: volume.name.clone(),

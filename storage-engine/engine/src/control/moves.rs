@@ -63,7 +63,7 @@ async fn to_pool(
         let wish = PlacementRequest {
             is_strict: policy.is_strict,
             zones: &policy.terms.zones,
-            ..PlacementRequest::new(group.planned().count(), pool)
+            ..PlacementRequest::of_volume(group.planned().filter(|member| !member.is_witness()).count(), pool)
         };
         pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;
         admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(Status::failed_precondition)?;

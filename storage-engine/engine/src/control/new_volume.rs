@@ -82,6 +82,14 @@ pub(super) fn existing(
 ) -> Result<Option<GroupId>, Status> {
     let existing = existing_volume(catalogue, name, shape.size_bytes, shape.replicas, shape.limits).map_err(refuse)?;
     if let Some(volume) = existing.and_then(|group| catalogue.volumes.get(&group)) {
+        // To the catalogue, a witness is one of three members.
+        if shape.replicas != volume.replicas_wanted() && shape.replicas != volume.shape().data {
+            return Err(Status::already_exists(format!(
+                "volume '{name}' exists and differs: it has {} replicas, not {}",
+                volume.replicas_wanted(),
+                shape.replicas
+            )));
+        }
         check_wanted(volume, wanted).map_err(refuse)?;
         check_same(volume, source).map_err(refuse)?;
     }

@@ -9,8 +9,10 @@ use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use cairn_api::state::Operation;
 use cairn_catalogue::limits::check_replicas;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission;
+use cairn_catalogue::shape::{Shape, WITNESS_COUNT};
 use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord};
 use tonic::Status;
 
@@ -31,8 +33,11 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     if had != wanted {
         feature_gates::check(engine, Feature::ReplicaCounts).await?;
         let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
-        if wanted == group.members.len() && group.changes.moves.iter().any(|own| group.is_addition(own)) {
+        let shape: Shape = Shape::of(&group.members);
+        if shape == Shape::wanted(wanted) && group.changes.moves.iter().any(|own| group.is_addition(own)) {
             cancel_additions(engine, &group, wanted).await?;
+        } else if shape.involves_witness(wanted) || had == WITNESS_COUNT {
+            change_with_witness(engine, &request).await?;
         } else {
             change(engine, &request.name, wanted, request.actor()).await?;
         }
@@ -78,11 +83,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     let (volume, group): (&VolumeRecord, Group<'_>) =
         (lookup::volume(catalogue, name)?, lookup::group(catalogue, name)?);
     let (members, planned): (usize, usize) = (group.members.len(), volume.replicas_planned());
-    if wanted != members && !seen.has_quorum(&group) {
-        return Err(Status::failed_precondition(format!(
-            "volume '{name}' has no quorum, and needs one to change its replica count: bring its nodes back. If they \
-             are permanently lost, `cairn volume salvage {name}` recovers it from a remaining replica"
-        )));
+    if wanted != members {
+        require_quorum(seen, &group, name)?;
     }
     let is_stored: bool =
         volume.policy.replicas.is_some() || feature_gates::are_known(engine, catalogue, Feature::Placement);
@@ -125,6 +127,42 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
         }
     };
     exempt::execute(engine, &command, actor).await?;
+    Ok(())
+}
+
+fn require_quorum(seen: &Observation, group: &Group<'_>, name: &str) -> Result<(), Status> {
+    if seen.has_quorum(group) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "volume '{name}' has no quorum, and needs one to change its replica count: bring its nodes back. If they \
+         are permanently lost, `cairn volume salvage {name}` recovers it from a remaining replica"
+    )))
+}
+
+/// To or from two replicas. That may take several steps, of which the planner takes all but the first.
+async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasRequest) -> Result<(), Status> {
+    feature_gates::catalogue_with(engine, Feature::Witness).await?;
+    let turn: Turn<'_> = turn(engine).await?;
+    let (catalogue, seen, name, wanted) = (&*turn.catalogue, &turn.seen, &request.name, request.replicas as usize);
+    let (volume, group): (&VolumeRecord, Group<'_>) =
+        (lookup::volume(catalogue, name)?, lookup::group(catalogue, name)?);
+    require_quorum(seen, &group, name)?;
+    let more: usize = wanted.saturating_sub(volume.replicas_planned().max(volume.replicas_wanted()));
+    if more > 0 {
+        let wish: PlacementRequest<'_> = PlacementRequest {
+            is_strict: volume.policy.is_strict,
+            zones: &volume.policy.terms.zones,
+            ..PlacementRequest::of_volume(wanted, catalogue.pool_of(volume))
+        };
+        pools::check_nodes(catalogue, seen, &wish)?;
+    }
+    let command: Command = admission::count_with_witness(catalogue, seen, &group, request.replicas).map_err(|why| {
+        Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
+    })?;
+    let bytes: u64 = volume.size_bytes.saturating_mul(more as u64);
+    let _admitted = overcommit::admit(engine, |view| Some((view.pool_of(volume).to_owned(), bytes))).await?;
+    exempt::execute(engine, &command, request.actor()).await?;
     Ok(())
 }
 

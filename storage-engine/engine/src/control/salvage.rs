@@ -243,11 +243,7 @@ pub(super) async fn replica(
         Status::unavailable(format!("the salvage is not complete, so repeat the command: {why}"))
     };
     let change = MemberChange::Salvage(Salvage {
-        survivor: Member {
-            replica: ReplicaId(request.replica_id),
-            node: engine.node(),
-            disk,
-        },
+        survivor: Member::data(ReplicaId(request.replica_id), engine.node(), disk),
         replica_last: ReplicaId(request.replica_last),
         generation: u8::try_from(request.generation)
             .map_err(|_| Status::invalid_argument("generation is above 255"))?,
@@ -303,11 +299,7 @@ pub(super) async fn cluster(
     let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
     let disk = disk.min_by_key(|disk| best.is_given_up(*disk));
-    let own = disk.map(|disk| Member {
-        replica: ReplicaId(0),
-        node: engine.node(),
-        disk,
-    });
+    let own = disk.map(|disk| Member::data(ReplicaId(0), engine.node(), disk));
     let Some((next, learnt)) = own.and_then(|own| salvage::refound(&best, &left.replicas, own)) else {
         return Err(Status::failed_precondition(format!(
             "engine '{}' has no disk for the meta group",

@@ -269,7 +269,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
     let wish: PlacementRequest<'_> = PlacementRequest {
         zones: &policy.terms.zones,
         is_strict: policy.is_strict,
-        ..PlacementRequest::new(
+        ..PlacementRequest::of_volume(
             policy.replicas.map_or(volume.replicas.len(), |count| count as usize),
             policy.wanted_pool().unwrap_or_default(),
         )

@@ -269,7 +269,11 @@ impl<'a> Contents<'a> {
                 let name: Option<&str> = self.catalogues.records(group).next().map(|record| record.name.as_str());
                 let place: String =
                     region.map_or_else(|| "on this disk".to_owned(), |region| format!("in region {region}"));
-                let what: String = format!("{} has no replica {place}", title("volume", group.get(), name));
+                let has: &str = match self.regions.iter().any(|own| own.witnesses.contains(&group)) {
+                    true => "only its witness, without its data,",
+                    false => "no replica",
+                };
+                let what: String = format!("{} has {has} {place}", title("volume", group.get(), name));
                 Err(self.refuse(Kind::NotFound, &what, &self.places_of(group)))
             }
             [first, ..] => Err(self.refuse(
@@ -284,7 +288,12 @@ impl<'a> Contents<'a> {
     fn places_of(&self, group: GroupId) -> String {
         let mut places: BTreeSet<String> = BTreeSet::new();
         for copy in &self.catalogues.all {
-            for replica in copy.volumes.get(&group).into_iter().flat_map(|record| &record.replicas) {
+            for replica in copy
+                .volumes
+                .get(&group)
+                .into_iter()
+                .flat_map(VolumeRecord::data_replicas)
+            {
                 let disk: String = copy
                     .disk(replica.disk)
                     .map_or_else(|| replica.disk.to_string(), |disk| disk.path.clone());

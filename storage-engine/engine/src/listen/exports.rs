@@ -367,7 +367,7 @@ fn describe_snapshot(snapshot: &SnapshotRecord) -> String {
 }
 
 fn describe(volume: &VolumeRecord) -> String {
-    let replicas = volume.replicas.len();
+    let replicas: usize = volume.shape().data;
     let plural = if replicas == 1 { "replica" } else { "replicas" };
     format!("{replicas} {plural}, {}", ByteSize(volume.size_bytes))
 }

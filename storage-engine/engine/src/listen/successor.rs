@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_core::event::MemberKind;
 use cairn_reactor::Successor;
 
 use crate::relay::transfer::{self, Connection, Route};
@@ -55,7 +56,9 @@ fn others(engine: &Engine, group: GroupId) -> Vec<String> {
     nodes.sort_by_key(|node| {
         (
             node.drain.is_requested(),
-            !replicas.iter().any(|replica| replica.node == node.id),
+            !replicas
+                .iter()
+                .any(|replica| replica.node == node.id && replica.kind == MemberKind::Data),
         )
     });
     nodes

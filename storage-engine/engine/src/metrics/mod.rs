@@ -68,6 +68,8 @@ pub struct Metrics {
     space: Mutex<SpaceHistory>,
     /// What the volumes take that are led here, as their disks said at the last scrape.
     volumes: Mutex<BTreeMap<GroupId, VolumeSpace>>,
+    /// The blocks that witnesses stored at the last scrape, by whole disk.
+    witness_blocks: Mutex<BTreeMap<DiskId, u64>>,
     /// NBD connections that are negotiating.
     pub nbd_negotiating: AtomicU64,
     /// NBD connections refused or dropped before their transmission.
@@ -91,12 +93,26 @@ pub struct VolumeSpace {
     pub recovery_window_s: u64,
     /// Blocks of the volume and its snapshots that no replica could supply.
     pub lost_blocks: u64,
+    /// Writes wait, because a replica is missing and the witness is full.
+    pub is_witness_full: bool,
+    /// It has gone on without its second replica.
+    pub has_one_copy: bool,
 }
 
 impl Metrics {
     /// The disks have said what the volumes take that are led here.
     pub fn volumes_told(&self, volumes: BTreeMap<GroupId, VolumeSpace>) {
         *locked(&self.volumes) = volumes;
+    }
+
+    /// The disks have said what their witnesses store.
+    pub fn witnesses_told(&self, blocks: BTreeMap<DiskId, u64>) {
+        *locked(&self.witness_blocks) = blocks;
+    }
+
+    /// That, for each disk with a witness.
+    pub fn witness_blocks(&self) -> BTreeMap<DiskId, u64> {
+        locked(&self.witness_blocks).clone()
     }
 
     pub(crate) fn volumes(&self) -> BTreeMap<GroupId, VolumeSpace> {

@@ -238,6 +238,7 @@ fn replica(catalogue: &Catalogue, member: Member, created: bool) -> api::Replica
         node_id: member.node.to_string(),
         disk_id: member.disk.whole().to_string(),
         created,
+        witness: member.is_witness(),
         status: None,
     }
 }
@@ -419,6 +420,8 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
             })
             .collect(),
         slowing_writes: report.is_slowing_writes,
+        witness_full: status.is_witness_full,
+        one_copy: status.has_one_copy(),
         lost: super::lost::message(&status.lost),
         lagging_replica_ids: report.lagging.into_iter().map(ReplicaId::get).collect(),
         behind_replica_ids: status.behind.iter().map(|replica| replica.get()).collect(),

@@ -72,7 +72,12 @@ pub(crate) fn place_new(
     check(catalogue, pool)?;
     let places = place_with_silent(catalogue, seen, &PlacementRequest { pool, ..wish })
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
-    if must_be_near && !places.iter().any(|(node, _)| wish.near.contains(node)) {
+    if must_be_near
+        && !places
+            .iter()
+            .take(wish.data_replicas())
+            .any(|(node, _)| wish.near.contains(node))
+    {
         let names: Vec<String> = wish.near.iter().map(|node| catalogue.node_name(*node)).collect();
         return Err(Status::failed_precondition(format!(
             "no replica can be on {}: it needs a healthy disk with free space in pool '{pool}' (`cairn disk list`)",
@@ -190,7 +195,7 @@ async fn list(
                 &seen,
                 &PlacementRequest {
                     near: &near,
-                    ..PlacementRequest::new(replicas, name)
+                    ..PlacementRequest::of_volume(replicas, name)
                 },
             ),
         }

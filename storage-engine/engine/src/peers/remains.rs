@@ -48,11 +48,7 @@ pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus
             )));
         }
     };
-    let member = Member {
-        replica: status.replica,
-        node: engine.node(),
-        disk,
-    };
+    let member = Member::data(status.replica, engine.node(), disk);
     Ok(Remains::of(member, status, &snapshots))
 }
 
@@ -92,11 +88,7 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
                 Ok(remains) => reply.replicas.push(codec::encode_remains(&remains)),
                 // It has stopped, since it has lost a part of its map.
                 Err(_) if status.membership.was_removed(status.replica) => {
-                    let member = Member {
-                        replica: status.replica,
-                        node: engine.node(),
-                        disk,
-                    };
+                    let member = Member::data(status.replica, engine.node(), disk);
                     let stopped = Remains {
                         is_discarded: true,
                         ..Remains::of(member, status, &[])

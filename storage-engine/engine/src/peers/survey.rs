@@ -10,6 +10,7 @@ use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::ReplicaReport;
+use cairn_catalogue::shape::Shape;
 use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use cairn_core::membership::generation_of;
@@ -489,6 +490,8 @@ pub fn leader_of<'a>(volume: &VolumeRecord, survey: &'a Survey) -> Option<(Membe
     // A new replica may lead before the catalogue has heard that it took its place.
     volume
         .members_and_coming()
+        // A witness that leads serves nobody, and does not know what the volume stores.
+        .filter(|member| !member.is_witness())
         .filter_map(|member| Some((member, survey.replicas.get(&member.replica)?)))
         .filter(|(_, status)| status.role == MemberRole::Leader)
         .max_by_key(|(_, status)| status.term)
@@ -527,6 +530,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         message.served_bytes = status.size_bytes;
         message.rebuilds = rebuilds(&message, status);
         message.writes_slowed = status.slowing_writes;
+        (message.witness_full, message.one_copy) = (status.witness_full, status.one_copy);
         message.lost = status
             .lost
             .as_ref()
@@ -578,9 +582,9 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
         up_to_date += u32::from(is_current);
         serving += u32::from(is_current || (takes_entries && !leader.finds_far_behind(ReplicaId(replica.replica_id))));
     }
-    if up_to_date == all && all >= replicas_wanted {
+    if up_to_date == all && all as usize >= Shape::wanted(replicas_wanted as usize).members() {
         VolumeHealth::Healthy
-    } else if serving * 2 > all {
+    } else if (serving * 2 > all || volume.one_copy) && !volume.witness_full {
         VolumeHealth::Degraded
     } else {
         VolumeHealth::Unavailable

@@ -1,5 +1,5 @@
-//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, and
-//! whether an upgrade may still be rolled back.
+//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, what
+//! those with a witness may do, and whether an upgrade may still be rolled back.
 //!
 //! A core keeps these in memory only, so a disk's new thread is told again.
 
@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_api::features::Feature;
-use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey};
+use cairn_api::ids::{DiskId, LogIndex, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey, VolumeRecord};
 use cairn_core::event::{Command, RebuildLimit};
 
 use super::watch::Task;
@@ -26,6 +26,21 @@ pub(super) struct CoreSettings {
     commands: Vec<Command>,
     /// The threads that have confirmed those.
     told: BTreeMap<DiskId, Weak<dyn DiskThread>>,
+    /// The commands about volumes with a witness, and the catalogue's index at which they were made.
+    of_witnesses: (LogIndex, Vec<Command>),
+}
+
+/// What the cores of a node have to know about their volumes with a witness.
+fn of_witnesses(view: &Catalogue, node: NodeId) -> Vec<Command> {
+    let disks = view.nodes.get(&node).into_iter().flat_map(|node| &node.disks);
+    let volumes = disks.flat_map(|disk| view.volumes.with(VolumeKey::OnDisk(disk.id)));
+    let volumes: Vec<&VolumeRecord> = volumes.filter(|volume| volume.shape().witnesses > 0).collect();
+    let alone = volumes.iter().filter(|volume| view.may_go_alone(volume));
+    let joined = volumes.iter().flat_map(|volume| &volume.replicas);
+    vec![
+        Command::SetAloneVolumes(alone.map(|volume| volume.group).collect()),
+        Command::SetJoinedReplicas(joined.map(|replica| replica.id).collect()),
+    ]
 }
 
 impl Task for CoreSettings {
@@ -35,12 +50,16 @@ impl Task for CoreSettings {
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
         let exported = view.volumes.with(VolumeKey::Exported);
-        let commands: Vec<Command> = vec![
+        if self.of_witnesses.0 != view.applied {
+            self.of_witnesses = (view.applied, of_witnesses(&view, engine.node()));
+        }
+        let mut commands: Vec<Command> = vec![
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
             Command::KeepSpareSegments(!feature_gates::are_known(engine, &view, Feature::BurstPool)),
         ];
+        commands.extend_from_slice(&self.of_witnesses.1);
         if commands != self.commands {
             (self.commands, self.told) = (commands, BTreeMap::new());
         }

@@ -125,11 +125,11 @@ fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Re
             let disk = usable.ok_or_else(|| {
                 Status::invalid_argument(format!("node '{}' has no usable disk for the meta group", node.name))
             })?;
-            Ok(Member {
-                replica: ReplicaId(number),
-                node: node.id,
-                disk: convert::parse_id("disk_id", &disk.disk_id)?,
-            })
+            Ok(Member::data(
+                ReplicaId(number),
+                node.id,
+                convert::parse_id("disk_id", &disk.disk_id)?,
+            ))
         })
         .collect()
 }

@@ -83,11 +83,7 @@ impl LocalReplicas {
             ));
         }
         for status in groups {
-            let member = Member {
-                replica: status.replica,
-                node: engine.node(),
-                disk,
-            };
+            let member = Member::data(status.replica, engine.node(), disk);
             if let Some(remains) = salvage::correction(view, member, status) {
                 let (name, result) = (
                     view.group_name(status.spec.group),

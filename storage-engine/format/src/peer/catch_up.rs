@@ -7,10 +7,10 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 use super::decode::{Decoder, damaged};
 use super::encode::{
     Encoder, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST, MESSAGE_STREAM_REPLY,
-    MESSAGE_STREAM_REQUEST,
+    MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
 };
 use super::stream::{StreamGrant, StreamPart};
-use crate::entry::LBA_END_MAX;
+use crate::entry::{EntryId, LBA_END_MAX};
 use crate::error::FormatError;
 use crate::portion::Portion;
 use crate::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
@@ -35,6 +35,8 @@ pub struct CatchUpOffer {
     pub blocks: u64,
     /// The state.
     pub state: VolumeState,
+    /// If the leader is a witness: it sends only the changes since this entry, and `blocks` counts only those.
+    pub mirrored: Option<EntryId>,
 }
 
 /// A replica asks for the next portions.
@@ -89,7 +91,7 @@ pub struct CatchUpReply {
 
 impl CatchUpOffer {
     pub(super) const fn body_bytes(&self) -> usize {
-        1 + 5 * 8 + self.state.encoded_len()
+        1 + 5 * 8 + self.state.encoded_len() + if self.mirrored.is_some() { 16 } else { 0 }
     }
 }
 
@@ -120,11 +122,16 @@ impl CatchUpReply {
 
 impl Encoder {
     pub(super) fn catch_up_offer(&mut self, offer: &CatchUpOffer) {
-        self.body.put_u8(MESSAGE_CATCH_UP_OFFER);
+        self.body
+            .put_u8(offer.mirrored.map_or(MESSAGE_CATCH_UP_OFFER, |_| MESSAGE_WITNESS_OFFER));
         for field in [offer.group.0, offer.from.0, offer.to.0, offer.term.0, offer.blocks] {
             self.body.put_u64_le(field);
         }
         offer.state.encode_into(&mut self.body);
+        if let Some(EntryId { index, term }) = offer.mirrored {
+            self.body.put_u64_le(index.0);
+            self.body.put_u64_le(term.0);
+        }
     }
 
     pub(super) fn catch_up_request(&mut self, request: &CatchUpRequest) {
@@ -191,7 +198,7 @@ impl Encoder {
 }
 
 impl Decoder<'_> {
-    pub(super) fn catch_up_offer(&mut self) -> Result<CatchUpOffer, FormatError> {
+    pub(super) fn catch_up_offer(&mut self, is_from_witness: bool) -> Result<CatchUpOffer, FormatError> {
         Ok(CatchUpOffer {
             group: GroupId(self.reader.u64("group")?),
             from: ReplicaId(self.reader.u64("sender")?),
@@ -199,6 +206,14 @@ impl Decoder<'_> {
             term: Term(self.reader.u64("term")?),
             blocks: self.reader.u64("blocks")?,
             state: VolumeState::take(&mut self.reader)?,
+            mirrored: is_from_witness.then(|| self.mirrored()).transpose()?,
+        })
+    }
+
+    fn mirrored(&mut self) -> Result<EntryId, FormatError> {
+        Ok(EntryId {
+            index: LogIndex(self.reader.u64("mirrored index")?),
+            term: Term(self.reader.u64("mirrored term")?),
         })
     }
 

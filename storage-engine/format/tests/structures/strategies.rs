@@ -12,7 +12,7 @@ use cairn_format::counts::{Counts, SlotCount};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::{FrameInfo, FrameRecord, MovedRun};
 use cairn_format::lost::{LostReplica, LostWord, WORD_BLOCKS};
-use cairn_format::member::{Member, MemberChange};
+use cairn_format::member::{Member, MemberChange, MemberKind};
 use cairn_format::moved::{MOVED_BLOCKS_MAX, MovedBlocks};
 use cairn_format::page::{LEAF_SLOTS, LeafKey, LeafPage, PageRun, PageSlots, U48_END};
 use cairn_format::peer::{
@@ -130,16 +130,27 @@ pub(crate) fn entry_header() -> impl Strategy<Value = EntryHeader> {
         snapshot().prop_map(|snapshot| EntryHeader::SnapshotDelete { snapshot }),
         (snapshot(), snapshot()).prop_map(|(snapshot, point)| EntryHeader::Keep { snapshot, point }),
         (snapshot(), snapshot()).prop_map(|(snapshot, target)| EntryHeader::Revert { snapshot, target }),
+        proptest::option::of((0_u64..1 << 30, 1_u64..256)).prop_map(|filled| EntryHeader::Elided {
+            filled: filled.map(|(first, blocks)| first..first + blocks),
+        }),
         fill(),
     ]
 }
 
 fn member() -> impl Strategy<Value = Member> {
-    (1_u64.., node(), disk()).prop_map(|(replica, node, disk)| Member {
-        replica: ReplicaId(replica),
-        node,
-        disk,
+    let kind = prop_oneof![9 => Just(MemberKind::Data), 1 => Just(MemberKind::Witness)];
+    (1_u64..1 << 63, node(), disk(), kind).prop_map(|(replica, node, disk, kind)| Member {
+        kind,
+        ..Member::data(ReplicaId(replica), node, disk)
     })
+}
+
+fn mirrored() -> impl Strategy<Value = Option<EntryId>> {
+    let entry = any::<(u64, u64)>().prop_map(|(index, term)| EntryId {
+        index: LogIndex(index),
+        term: Term(term),
+    });
+    proptest::option::weighted(0.2, entry)
 }
 
 fn member_change() -> impl Strategy<Value = MemberChange> {
@@ -147,6 +158,7 @@ fn member_change() -> impl Strategy<Value = MemberChange> {
         member().prop_map(MemberChange::AddLearner),
         (1_u64..).prop_map(|replica| MemberChange::Promote(ReplicaId(replica))),
         (1_u64..).prop_map(|replica| MemberChange::Remove(ReplicaId(replica))),
+        (1_u64..).prop_map(|replica| MemberChange::Demote(ReplicaId(replica))),
         (member(), any::<u64>(), any::<u8>()).prop_map(|(survivor, last, generation)| {
             MemberChange::Salvage(cairn_format::member::Salvage {
                 survivor,
@@ -366,14 +378,16 @@ fn table_group() -> impl Strategy<Value = TableGroup> {
         vec(kept_entry(), 0..4),
         proptest::option::weighted(0.2, volume_state()),
     );
-    (numbers, members, lists, reservations()).prop_map(
+    (numbers, members, lists, reservations(), mirrored()).prop_map(
         |(
             (n, holder, created_base, base),
             (created_members, voters, learners),
             (snapshots, kept, cut),
             reservations,
+            mirrored,
         )| {
             TableGroup {
+                mirrored,
                 reservations,
                 group: GroupId(n[0]),
                 created_blocks: n[1],
@@ -620,16 +634,19 @@ fn stream_part() -> impl Strategy<Value = Option<StreamPart>> {
 fn catch_up() -> impl Strategy<Value = PeerMessage> {
     let portions = (proptest::option::of(1_u64..1 << 50), vec(portion(3), 0..4));
     prop_oneof![
-        (any::<[u64; 5]>(), volume_state()).prop_map(|([group, from, to, term, blocks], state)| {
-            PeerMessage::CatchUpOffer(CatchUpOffer {
-                group: GroupId(group),
-                from: ReplicaId(from),
-                to: ReplicaId(to),
-                term: Term(term),
-                blocks,
-                state,
-            })
-        }),
+        (any::<[u64; 5]>(), volume_state(), mirrored()).prop_map(
+            |([group, from, to, term, blocks], state, mirrored)| {
+                PeerMessage::CatchUpOffer(CatchUpOffer {
+                    mirrored,
+                    group: GroupId(group),
+                    from: ReplicaId(from),
+                    to: ReplicaId(to),
+                    term: Term(term),
+                    blocks,
+                    state,
+                })
+            }
+        ),
         (any::<[u64; 5]>(), 0_u64..1 << 51, stream_grant()).prop_map(
             |([group, mark, term, have, filled_blocks], at, stream)| {
                 PeerMessage::CatchUpRequest(CatchUpRequest {

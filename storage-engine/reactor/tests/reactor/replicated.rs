@@ -36,10 +36,12 @@ fn start(paths: &[PathBuf]) -> Trio {
     let members: Vec<Member> = disks
         .iter()
         .enumerate()
-        .map(|(number, disk)| Member {
-            replica: ReplicaId(number as u64 + 1),
-            node: NodeId::from_bytes([number as u8 + 1; 16]),
-            disk: disk.superblock().disk,
+        .map(|(number, disk)| {
+            Member::data(
+                ReplicaId(number as u64 + 1),
+                NodeId::from_bytes([number as u8 + 1; 16]),
+                disk.superblock().disk,
+            )
         })
         .collect();
     let spec = GroupSpec {

@@ -6,6 +6,7 @@
 
 mod recovery;
 mod steady;
+mod witness;
 mod world;
 
 use cairn_history::rng::Rng;
@@ -94,6 +95,14 @@ pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Viola
         judge(seed, (title, trial), is_printing, mutant);
         Counts::from([(title.to_owned(), 1)])
     })
+}
+
+/// Runs one of the trials of volumes with a witness, in turn by `number`. Returns its title.
+pub(crate) fn check_witness(seed: u64, number: u64, is_printing: bool, mutant: Mutant) -> &'static str {
+    let (title, trial): (&str, Trial) =
+        witness::TRIALS[usize::try_from(number % witness::TRIALS.len() as u64).unwrap()];
+    judge(seed, (title, trial), is_printing, mutant);
+    title
 }
 
 /// The short trial that ends every seed with random faults.

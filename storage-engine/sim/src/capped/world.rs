@@ -9,7 +9,7 @@ use cairn_api::block::{BlockOp, Tag};
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::config::Limits;
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, Member, MemberChange};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, Member, MemberChange, MemberKind};
 
 use crate::cluster::{Cluster, MICROSECOND, MILLISECOND, SECOND, Setup, disk_id, node_id};
 use crate::disk::timing::DiskCaps;
@@ -110,6 +110,8 @@ pub struct World {
     pub cluster: Cluster,
     pub volumes: Vec<Volume>,
     pub hardware: Hardware,
+    /// Node 2 is only the witness of new volumes.
+    pub has_witness: bool,
     /// Of all completed requests.
     pub done_bytes: u64,
     /// Of those that were still queued when their client was stopped.
@@ -144,6 +146,7 @@ impl World {
             cluster,
             volumes: Vec::new(),
             hardware,
+            has_witness: false,
             done_bytes: 0,
             trailing_bytes: 0,
             noise: noise.into(),
@@ -153,7 +156,10 @@ impl World {
     /// Adds a volume that is attached on `node`, and returns its number.
     pub fn add_volume(&mut self, bytes: u64, node: usize) -> usize {
         let number: usize = self.volumes.len();
-        let spec: GroupSpec = self.cluster.spec(GroupId(2 + number as u64), bytes / BLOCK_BYTES, 3);
+        let mut spec: GroupSpec = self.cluster.spec(GroupId(2 + number as u64), bytes / BLOCK_BYTES, 3);
+        if self.has_witness {
+            spec.members[2].kind = MemberKind::Witness;
+        }
         self.cluster.create(&spec);
         let device: DeviceId = self.cluster.open(node, &spec);
         self.volumes.push(Volume {
@@ -307,11 +313,7 @@ impl World {
 
     /// Gives each volume a learner on node 3.
     pub fn add_learners(&mut self) {
-        let member: Member = Member {
-            replica: ReplicaId(4),
-            node: node_id(3),
-            disk: disk_id(3),
-        };
+        let member: Member = Member::data(ReplicaId(4), node_id(3), disk_id(3));
         for Volume { spec, .. } in &mut self.volumes {
             assert_eq!(
                 self.cluster.make_replica(3, spec, member.replica),

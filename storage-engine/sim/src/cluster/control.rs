@@ -41,11 +41,7 @@ impl Cluster {
 
     /// A volume with a replica on each of these nodes.
     pub fn spec_on(&self, group: GroupId, size_blocks: u64, members: &[usize]) -> GroupSpec {
-        let member = |number: usize| Member {
-            replica: ReplicaId(number as u64 + 1),
-            node: node_id(number),
-            disk: disk_id(number),
-        };
+        let member = |number: usize| Member::data(ReplicaId(number as u64 + 1), node_id(number), disk_id(number));
         GroupSpec {
             base: None,
             group,
@@ -278,7 +274,7 @@ impl Cluster {
     }
 
     /// Waits until every running member holds the same log, all of it applied; then checks that all hold the same data. Gives
-    /// those that do: a minority is left out that has fallen behind, and whose disks have no room for the leader's state. Such a
+    /// those that do: a witness is left out, and a minority that has fallen behind, and whose disks have no room for the leader's state. Such a
     /// replica waits until there is room, or it is replaced.
     pub fn quiesce(&mut self, spec: &GroupSpec) -> Vec<usize> {
         let members: Vec<usize> = spec.members.iter().map(|member| self.number_of(member.disk)).collect();
@@ -308,8 +304,13 @@ impl Cluster {
                     && state.leader.is_some()
             });
             if level {
-                self.check_equal(spec.group, &running, &states);
-                return running;
+                let data = running
+                    .into_iter()
+                    .zip(states)
+                    .filter(|(_, state)| state.mirrored.is_none());
+                let (data, states): (Vec<usize>, Vec<GroupStatus>) = data.unzip();
+                self.check_equal(spec.group, &data, &states);
+                return data;
             }
             found = states;
         }
@@ -431,6 +432,11 @@ impl Cluster {
                 );
             }
         }
+    }
+
+    /// Whether a witness was ever demoted, so that one copy was enough for a write.
+    pub fn has_had_one_voter(&self, group: GroupId) -> bool {
+        self.demoted.contains(&group)
     }
 
     /// How many disks durably hold a sector with this stamp.

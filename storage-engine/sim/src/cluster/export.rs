@@ -49,6 +49,13 @@ impl Cluster {
         let mut compared: usize = 0;
         for status in groups.iter().filter(|status| status.spec.size_blocks > 0) {
             let group: GroupId = status.spec.group;
+            if status.mirrored.is_some() {
+                assert!(
+                    region.image(group, None).is_none() || is_harmed,
+                    "[replay] node {number}: the witness of {group} can be exported"
+                );
+                continue;
+            }
             let last: Option<u64> = region
                 .replicas
                 .get(&group)

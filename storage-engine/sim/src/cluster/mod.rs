@@ -13,7 +13,7 @@ mod secrets;
 mod superblocks;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +23,13 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_core::LeaseStatus;
 use cairn_core::config::{CoreConfig, Limits, Timing};
 use cairn_core::event::{Command, Damage, DeviceId, DiskFault, Effect, Event, IoId, RecoverySummary, Report};
-use cairn_format::peer::{PeerMessage, RaftKind};
+use cairn_format::entry::EntryHeader;
+use cairn_format::member::MemberChange;
+use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
 use cairn_format::superblock::{Geometry, Superblock};
 use cairn_format::{chunk, frame};
+use cairn_history::content::SECTOR;
+use cairn_history::rng::Rng;
 
 use crate::disk::SimDisk;
 use crate::disk::timing::DiskCaps;
@@ -35,8 +39,6 @@ use crate::node::{Clock, Node};
 use crate::rows::RowCounts;
 use crate::trace::Trace;
 use crate::wire::Packet;
-use cairn_history::content::SECTOR;
-use cairn_history::rng::Rng;
 
 pub use checkpoints::SpaceCounts;
 pub use control::read_bytes;
@@ -229,6 +231,11 @@ pub struct Cluster {
     pub takes_notice: bool,
     /// A group has two histories, each with leaders and leases of its own.
     pub is_salvaged: bool,
+    /// The groups whose leaders have proposed to demote their witnesses.
+    demoted: BTreeSet<GroupId>,
+    /// The members that were ever demoted, which stand for those that a catalogue lists, and the nodes that have yet to be told.
+    joined: BTreeSet<ReplicaId>,
+    untold: BTreeSet<usize>,
     effects: Vec<Effect>,
     secrets: secrets::Secrets,
 }
@@ -273,6 +280,9 @@ impl Cluster {
             notices: Vec::new(),
             takes_notice: false,
             is_salvaged: false,
+            demoted: BTreeSet::new(),
+            joined: BTreeSet::new(),
+            untold: BTreeSet::new(),
             effects: Vec::new(),
             secrets: secrets::Secrets::default(),
             rows: RowCounts::default(),
@@ -591,6 +601,7 @@ impl Cluster {
         );
         self.rows.count(self.nodes[number].disk.rows_of(&summary));
         self.nodes[number].recovered = Some(summary);
+        self.untold.insert(number);
         self.notice(Notice::Recovered { node: number });
     }
 
@@ -681,6 +692,7 @@ impl Cluster {
                     "node {number} sends entries that do not follow {}",
                     raft.index
                 );
+                self.note_demotions(raft);
                 self.notice(Notice::Appended {
                     leader: number,
                     group: raft.group,
@@ -690,8 +702,39 @@ impl Cluster {
         }
     }
 
+    fn note_demotions(&mut self, append: &RaftMessage) {
+        let changes = append
+            .entries
+            .iter()
+            .filter(|entry| EntryHeader::is_members(&entry.header));
+        for header in changes.filter_map(|entry| EntryHeader::decode(&entry.header).ok()) {
+            let mut memberships = self
+                .nodes
+                .iter()
+                .filter_map(|node| node.core.as_ref()?.membership(append.group));
+            if let EntryHeader::Members {
+                change: MemberChange::Demote(replica),
+            } = header
+            {
+                self.demoted.extend(
+                    memberships
+                        .any(|members| members.is_witness(replica))
+                        .then_some(append.group),
+                );
+                if self.joined.insert(replica) {
+                    self.untold.extend(0..self.nodes.len());
+                }
+            }
+        }
+    }
+
     /// Does the next thing. False if nothing is left to do.
     pub fn step(&mut self) -> bool {
+        while let Some(node) = self.untold.pop_first() {
+            if !self.joined.is_empty() && self.nodes[node].recovered.is_some() {
+                self.start_command(node, Command::SetJoinedReplicas(self.joined.clone()));
+            }
+        }
         let Some(Planned { at, happening, .. }) = self.agenda.pop() else {
             return false;
         };

@@ -42,6 +42,10 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["scenario", "control_plane", "aged", "reverts", "idle", "capped"])]
     pub(crate) lost: bool,
 
+    /// Run volumes with two replicas and a witness, and destroy any one node at any step.
+    #[arg(long, conflicts_with_all = ["scenario", "control_plane", "aged", "reverts", "idle", "capped", "lost"])]
+    pub(crate) witness: bool,
+
     /// How many seeds; 100 unless a time is given.
     #[arg(long)]
     pub(crate) seeds: Option<u64>,
@@ -80,7 +84,7 @@ pub(crate) struct Arguments {
 
     /// Test the checks: give every core one seeded fault after the other, and ask that each is caught within so many seeds.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300", conflicts_with_all = ["aged", "reverts", "idle", "capped", "lost"])]
+    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300", conflicts_with_all = ["aged", "reverts", "idle", "capped", "lost", "witness"])]
     pub(crate) mutants: Option<u64>,
 
     /// With --mutants: begin with the seed that caught each fault before, so that most of the hunting is spared.
@@ -90,7 +94,7 @@ pub(crate) struct Arguments {
 
     /// Only this seeded fault; with --seed, in that run.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["aged", "reverts", "idle", "capped", "lost"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["aged", "reverts", "idle", "capped", "lost", "witness"])]
     pub(crate) mutant: Option<String>,
 
     /// Print what happens in the seed or scenario.

@@ -8,7 +8,7 @@ use cairn_sim::scenario::Scenario;
 /// The seed that caught a fault last.
 pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
     match mutation {
-        Mutation::MissingTakenForHole => 2,
+        Mutation::MissingTakenForHole | Mutation::WitnessSurvivesSalvage => 2,
         Mutation::AppliedOutOfOrder
         | Mutation::FailedFlushTrusted
         | Mutation::FramesOutOfOrder
@@ -23,10 +23,10 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::MovedUnchecked
         | Mutation::OverlapsUnlocked
         | Mutation::SnapshotAtAnotherIndex => 5,
-        Mutation::LeaseKeptOnTransfer => 6,
+        Mutation::LeaseKeptOnTransfer | Mutation::WitnessForgetsTrims => 6,
         Mutation::ChangesMissTrims | Mutation::OpenHeadFreed | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
-        Mutation::ResendsUnderSameEpoch => 5,
+        Mutation::ResendsUnderSameEpoch | Mutation::WitnessServesReads => 5,
         Mutation::FlattenOverwritesNewer => 42,
         Mutation::HardStateForgotten => 9,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
@@ -49,6 +49,9 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::WritersNeverSlowed => 5,
         Mutation::SkipsTrimmedLeaf => 8,
         Mutation::ScrubIgnoresClients => 3,
+        Mutation::MirroredOmitsLeader => 210,
+        Mutation::MirroredOmitsNewReplica => 99,
+        Mutation::RenewsBesideWitness => 24,
         // Most are caught by the first.
         _ => 1,
     }

@@ -50,6 +50,11 @@ fn act(arguments: &Arguments) -> Result<bool> {
             cairn_sim::lost::run(seed, is_printing, Mutant::default())
         });
     }
+    if arguments.witness {
+        return counted::seeds(arguments, "--witness", |seed, is_printing| {
+            cairn_sim::witness::run(seed, is_printing, Mutant::default())
+        });
+    }
     if arguments.idle {
         return counted::seeds(arguments, "--idle", |seed, is_printing| {
             cairn_sim::idle::run(seed, is_printing, Mutant::default())

@@ -54,10 +54,23 @@ const OF_LOST: [Mutation; 9] = [
     Mutation::ScrubSkipsAnchors,
 ];
 
+/// These need a witness.
+const OF_WITNESS: [Mutation; 8] = [
+    Mutation::WitnessNeverGetsPayload,
+    Mutation::WitnessFreesAtCommit,
+    Mutation::MirroredOmitsLeader,
+    Mutation::MirroredOmitsNewReplica,
+    Mutation::WitnessServesReads,
+    Mutation::WitnessSurvivesSalvage,
+    Mutation::RenewsBesideWitness,
+    Mutation::WitnessForgetsTrims,
+];
+
 type Simulation = fn(u64, bool, Mutant) -> Result<Counts, Violation>;
 
 /// The mutations that a simulation of their own catches.
-const SPECIAL: [(&[Mutation], Simulation); 4] = [
+const SPECIAL: [(&[Mutation], Simulation); 5] = [
+    (&OF_WITNESS, cairn_sim::witness::run),
     (&OF_LOST, cairn_sim::lost::run),
     (&OF_REVERTS, cairn_sim::reverts::run),
     (&OF_IDLE, cairn_sim::idle::run),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::observation::Observation;
+use cairn_catalogue::shape::Shape;
 use cairn_catalogue::{Catalogue, Group};
 use cairn_core::event::{Command, GroupStatus, Member, RebuildLimit};
 
@@ -65,8 +66,9 @@ impl World {
         for group in catalogue.groups() {
             for member in group.all() {
                 let known: &(GroupId, Member) = self.replicas.entry(member.replica).or_insert((group.id, *member));
+                // A new replica that only its disk knows of cannot tell its kind.
                 assert!(
-                    *known == (group.id, *member),
+                    (known.0, known.1.node, known.1.disk) == (group.id, member.node, member.disk),
                     "[history] two replicas have the number {}",
                     member.replica
                 );
@@ -104,13 +106,13 @@ impl World {
         if catalogue.is_given_up(disk_id(node)) || catalogue.nodes[&node_id(node)].drain.retires() {
             return;
         }
-        let has_witnesses = seen
+        let has_watchers: bool = seen
             .verdicts
             .get(&node_id(node))
             .is_some_and(|verdict| verdict.watchers > 1);
         let was_away = self.tick < self.machines[node].absent_at + 6 * TICKS_PER_S;
         assert!(
-            was_away || !has_witnesses,
+            was_away || !has_watchers,
             "[disk] node {node} is given up although it serves"
         );
         let expected = catalogue
@@ -188,9 +190,10 @@ impl World {
             .members
             .iter()
             .all(|member| living.contains(&self.number(member.node)));
-        count == u32::try_from(group.members.len()).ok() && is_spread && is_placed
+        let wanted: Option<Shape> = count.map(|count| Shape::wanted(count as usize));
+        wanted == Some(Shape::of(&group.members)) && is_spread && is_placed
             // A volume that was found on the disks belongs in their pool, however small that is.
-            || count.is_some_and(|count| count as usize > living.len()) && pool != Some(DEFAULT_POOL)
+            || wanted.is_some_and(|shape| shape.members() > living.len()) && pool != Some(DEFAULT_POOL)
     }
 
     fn flaw_of(&self, group: &Group<'_>) -> Option<String> {

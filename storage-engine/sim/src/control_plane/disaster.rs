@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::{Catalogue, Command, Remains, SalvageCommand, VolumePhase, VolumeRecord, salvage};
+use cairn_core::event::GroupStatus;
 use cairn_core::event::{Command as CoreCommand, Member, MemberChange};
 
 use super::events::{Drain, Sequel};
@@ -274,7 +275,9 @@ impl World {
             let has_quorum: bool = self.memberships.get(&group).is_some_and(|members| {
                 left.iter().filter(|own| members.is_voter(own.replica)).count() * 2 > members.voters.len()
             });
-            if self.deleted.contains(&group) || left.is_empty() {
+            let lacks_data =
+                |own: &&GroupStatus| own.mirrored.is_some() || Remains::of(member(0, own.replica), own, &[]).is_empty();
+            if self.deleted.contains(&group) || left.iter().all(lacks_data) {
                 self.delete_volume(group);
             } else if !has_quorum {
                 self.salvage_volume(volume);
@@ -285,9 +288,5 @@ impl World {
 
 /// A replica on a node's disk.
 pub(super) fn member(node: usize, replica: ReplicaId) -> Member {
-    Member {
-        replica,
-        node: node_id(node),
-        disk: disk_id(node),
-    }
+    Member::data(replica, node_id(node), disk_id(node))
 }

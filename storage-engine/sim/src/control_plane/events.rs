@@ -305,7 +305,7 @@ impl World {
     }
 
     /// A cluster ends with no fewer nodes than it began with, and may have more for a while.
-    fn replicas_max(&self) -> usize {
+    pub(super) fn replicas_max(&self) -> usize {
         if self.cluster.nodes.len() - SPARES >= 5 { 5 } else { 3 }
     }
 
@@ -333,6 +333,9 @@ impl World {
         let beside: Vec<DiskId> = volume.replicas.iter().map(|replica| replica.disk).collect();
         let command: Command = if volume.name.starts_with("unused") {
             self.delete_volume(group);
+            return Some(());
+        } else if self.has_witnesses {
+            self.change_count_beside_witness(volume);
             return Some(());
         } else if beside.len() == 5 {
             let mut members = volume.members();

@@ -9,6 +9,7 @@
 //! | `events` | machine and disk failures, partitions, drains, retirements, and the creation and moves of volumes |
 //! | `disks` | disk removal, and moves to another pool |
 //! | `disaster` | quorum loss and salvage of the meta group, and the return of its old members |
+//! | `witnesses` | changes to and from two replicas |
 //! | `donors` | former replicas, which supply blocks until they may be dropped |
 //! | `bin` | a volume that is deleted and undeleted amid failures |
 //! | `checks` | the invariants during a run and at its end |
@@ -24,6 +25,7 @@ mod disks;
 mod donors;
 mod engine;
 mod events;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -95,6 +97,8 @@ struct World {
     salvaged: BTreeSet<GroupId>,
     /// There was a disaster.
     is_struck: bool,
+    /// Volumes get two replicas and a witness, and other counts again.
+    has_witnesses: bool,
     /// What is still to happen, with its tick.
     sequels: Vec<(u64, Sequel)>,
     drains: BTreeMap<usize, Drain>,
@@ -106,11 +110,24 @@ struct World {
 
 /// Runs one seed.
 pub fn run(seed: u64, is_printing: bool) -> Result<Counts, Violation> {
+    run_world(seed, is_printing, false)
+}
+
+/// Runs one seed, in which volumes change to and from two replicas.
+pub fn run_with_witnesses(seed: u64, is_printing: bool) -> Result<Counts, Violation> {
+    run_world(seed, is_printing, true)
+}
+
+fn run_world(seed: u64, is_printing: bool, has_witnesses: bool) -> Result<Counts, Violation> {
     catching(|| {
         let mut world = World::found(seed, is_printing);
+        world.has_witnesses = has_witnesses;
         for _ in 0..6 {
             world.pass(4);
             world.leader().and_then(|leader| world.create_volume(leader));
+        }
+        if has_witnesses {
+            world.ask_for_witnesses();
         }
         let is_doomed: bool = world.rng.chance(DISASTERS);
         for _ in 0..if is_doomed { EVENTS_BEFORE_DISASTER } else { EVENTS } {
@@ -171,6 +188,7 @@ impl World {
             deleted: BTreeSet::new(),
             salvaged: BTreeSet::new(),
             is_struck: false,
+            has_witnesses: false,
             sequels: Vec::new(),
             drains: BTreeMap::new(),
             workloads: BTreeMap::new(),
@@ -312,6 +330,12 @@ impl World {
                 .saturating_sub(volume.replicas_planned())
                 .div_ceil(2)
                 + usize::from(volume.replicas_planned() > volume.replicas.len());
+            if self.has_witnesses {
+                // Between two counts a volume may have three, four or five members. Two copies are promised unless one count is 1.
+                let counts: [usize; 2] = [volume.shape().data, volume.replicas_wanted()];
+                let copies: usize = if counts.contains(&1) { 1 } else { 2 };
+                workload.liars = (volume.replicas.len() / 2 + 1).saturating_sub(copies);
+            }
             if self.is_struck {
                 // The catalogue may be wrong about their number.
                 workload.liars = volume.replicas.len() / 2;

@@ -45,11 +45,7 @@ pub(super) fn catch_up(world: &mut World) {
 /// Adds a replica on a node, and waits until it votes. With `disturbs`, the leader loses power on the way.
 pub(super) fn add_member(world: &mut World, node: usize, disturbs: bool) {
     let (group, created): (GroupId, GroupSpec) = (world.spec.group, world.created.clone());
-    let member: Member = Member {
-        replica: ReplicaId(world.number()),
-        node: node_id(node),
-        disk: disk_id(node),
-    };
+    let member: Member = Member::data(ReplicaId(world.number()), node_id(node), disk_id(node));
     assert_eq!(
         world.cluster.make_replica(node, &created, member.replica),
         Ok(CommandReply::Done)

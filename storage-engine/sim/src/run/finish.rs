@@ -170,6 +170,9 @@ impl ScenarioRun<'_> {
                 .iter()
                 .flat_map(|client| client.describe())
                 .collect();
+            if self.is_led_through_witness(volume, healed) {
+                continue;
+            }
             // Who is needed for a majority has fallen behind, and its disk cannot hold the leader's state beside its own.
             assert!(
                 self.lacks_room_for_quorum(volume, healed),
@@ -179,6 +182,14 @@ impl ScenarioRun<'_> {
             );
             self.is_short_of_room = true;
         }
+    }
+
+    /// Whether a node that has not healed still leads with the witness. The healed data replica cannot reach it, and cannot replace it.
+    fn is_led_through_witness(&self, volume: usize, healed: &[usize]) -> bool {
+        let members = self.users[volume].load.spec.members.iter();
+        let mut witnesses = members.filter(|member| member.is_witness());
+        witnesses.any(|witness| healed.contains(&self.cluster.number_of(witness.disk)))
+            && (self.cluster.leader(group_of(volume))).is_some_and(|leader| !healed.contains(&leader))
     }
 
     /// A volume's client requests under way in the gateways of the other nodes.

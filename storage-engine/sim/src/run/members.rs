@@ -23,7 +23,7 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 /// Entries that a learner may be behind when its predecessor goes.
 const BEHIND_MAX: u64 = 32;
 /// The smallest disks on which a second copy of every log has room.
-const ROOMY_DISK_MIB: u64 = 256;
+pub(crate) const ROOMY_DISK_MIB: u64 = 256;
 
 /// What comes next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +72,8 @@ impl ScenarioRun<'_> {
         let mut of = self.members(volume);
         let majority = of.len() / 2 + 1;
         match &self.replacements[volume] {
+            // A data replica without space may be demoted at any time.
+            _ if self.scenario.volumes[volume].witness && self.scenario.disk_mib < ROOMY_DISK_MIB => (of, majority + 1),
             Some(change) if change.step != Step::Retire && of.len() == 1 => (vec![change.old_node, change.new_node], 2),
             // There may be one voter more.
             Some(change) if change.step != Step::Retire && change.promotes_first => (of, majority + 1),
@@ -126,17 +128,16 @@ impl ScenarioRun<'_> {
         let promotes_first = members.len() == 1 || (!self.lost.contains(&old_node) && self.rng.chance(50));
         let users = &mut self.users[volume];
         users.replica_last += 1;
-        let new = Member {
-            replica: ReplicaId(users.replica_last),
-            node: node_id(new_node),
-            disk: disk_id(new_node),
-        };
         let old = *users
             .load
             .spec
             .members
             .iter()
             .find(|member| member.disk == disk_id(old_node))?;
+        let new = Member {
+            kind: old.kind,
+            ..Member::data(ReplicaId(users.replica_last), node_id(new_node), disk_id(new_node))
+        };
         self.cluster.trace.say(
             self.cluster.now,
             format_args!(

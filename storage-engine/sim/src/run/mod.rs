@@ -7,7 +7,7 @@
 //!    because a disk that its quorum needs is full, the run ends here without a violation.
 //! 4. Everything heals. All requests must complete, and the replicas must become identical and match the history.
 //! 5. All nodes lose power, except those with a lost write that is not yet detectable. Recovery must produce the same state.
-//! 6. Three short tests run on clusters of their own: `pages`, `salvage`, and one of efficiency on capped hardware.
+//! 6. Unless a volume has a witness, three short tests run on clusters of their own: `pages`, `salvage`, and one of efficiency on capped hardware.
 
 mod agenda;
 mod asking;
@@ -24,12 +24,14 @@ mod snapshots;
 mod together;
 mod users;
 
+pub(crate) use self::members::ROOMY_DISK_MIB;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 use cairn_core::config::{OrderingSettings, ScrubSettings, SpaceSettings};
-use cairn_core::event::DeviceId;
+use cairn_core::event::{DeviceId, MemberKind};
 use cairn_history::rng::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -272,6 +274,9 @@ impl<'a> ScenarioRun<'a> {
         }
         self.heal_all();
         self.verify();
+        if self.scenario.volumes.iter().any(|volume| volume.witness) {
+            return;
+        }
         pages::check(self.scenario.seed, self.cluster.setup.mutant);
         salvage::check(self.scenario.seed, self.cluster.setup.mutant);
         crate::capped::check_briefly(self.scenario.seed, self.cluster.setup.mutant);
@@ -279,7 +284,10 @@ impl<'a> ScenarioRun<'a> {
 
     fn create(&mut self, volume: usize) {
         let plan = &self.scenario.volumes[volume];
-        let spec = self.cluster.spec_on(group_of(volume), plan.blocks, &plan.members);
+        let mut spec = self.cluster.spec_on(group_of(volume), plan.blocks, &plan.members);
+        if plan.witness {
+            spec.members[2].kind = MemberKind::Witness;
+        }
         self.cluster.create(&spec);
         if plan.encrypted {
             self.cluster.encrypt(spec.group, users::stamps_of(volume));

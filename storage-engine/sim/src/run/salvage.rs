@@ -38,11 +38,7 @@ struct Disaster {
 }
 
 fn member(node: usize) -> Member {
-    Member {
-        replica: ReplicaId(node as u64 + 1),
-        node: node_id(node),
-        disk: disk_id(node),
-    }
+    Member::data(ReplicaId(node as u64 + 1), node_id(node), disk_id(node))
 }
 
 fn write_of(number: u64) -> BlockOp {

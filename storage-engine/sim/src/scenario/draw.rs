@@ -144,6 +144,7 @@ fn draw_volumes(rng: &mut Rng, nodes: usize) -> Vec<VolumePlan> {
             snapshots: rng.chance(60),
             clones: false,
             encrypted: false,
+            witness: false,
         }
     };
     (0..count).map(|_| volume(rng)).collect()

@@ -102,6 +102,9 @@ pub struct VolumePlan {
     /// What its users write is ciphertext below their gateways.
     #[serde(default)]
     pub encrypted: bool,
+    /// The last of its three members is a witness.
+    #[serde(default)]
+    pub witness: bool,
 }
 
 /// A client of a volume.

@@ -422,11 +422,7 @@ fn a_newcomer_is_given_the_state_instead_of_the_log() {
         };
         let mut scene = Scene::with(setup, 3);
         scene.load.run(&mut scene.cluster, 2 * SECOND);
-        let new = Member {
-            replica: ReplicaId(4),
-            node: node_id(3),
-            disk: disk_id(3),
-        };
+        let new = Member::data(ReplicaId(4), node_id(3), disk_id(3));
         scene.replace(2, new);
         assert!(scene.cluster.status(3, VOLUME).first.get() > 40);
         scene.change(MemberChange::Remove(ReplicaId(1)));

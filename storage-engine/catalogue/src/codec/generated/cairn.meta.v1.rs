@@ -624,6 +624,8 @@ pub struct MetaMember {
     pub node: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     pub disk: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "4")]
+    pub witness: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Disk {
@@ -679,6 +681,8 @@ pub struct Replica {
     pub created: bool,
     #[prost(bool, tag = "5")]
     pub dropped: bool,
+    #[prost(bool, tag = "6")]
+    pub witness: bool,
 }
 /// A replica that takes the place of others, or comes beside them if there are none.
 #[derive(Clone, PartialEq, ::prost::Message)]

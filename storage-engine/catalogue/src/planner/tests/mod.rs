@@ -12,6 +12,7 @@ mod promises;
 mod rebuilds;
 mod salvaged;
 mod terms;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -27,6 +27,8 @@ const UNDER_WAY_MAX: usize = 16;
 pub(crate) enum LostBlock {
     /// Nowhere, as far as is known here.
     Absent,
+    /// This witness does not store it. It will not get it later either, so the peer need not wait for that.
+    Mirrored,
     /// At this block of the disk.
     Disk(u64),
     /// In memory: its frame may still be on its way to the disk.
@@ -102,7 +104,7 @@ impl DiskContext {
                 LostBlock::Absent => State::Absent,
                 LostBlock::Disk(block) => State::Reading(block),
                 LostBlock::Memory(data) if crc32c(&data) == wanted.crc => State::Found(data),
-                LostBlock::Memory(_) => State::Damaged,
+                LostBlock::Memory(_) | LostBlock::Mirrored => State::Damaged,
             },
         };
         let blocks: Vec<Served> = request.blocks.iter().zip(places).map(served).collect();

@@ -184,8 +184,13 @@ impl Group {
 
     /// Whether the disks of all members that count have room in this sense.
     pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
+        self.all_data_have(context, &has_room) && self.needed_witness_room(context).is_none_or(has_room)
+    }
+
+    /// The same, without a witness.
+    pub(super) fn all_data_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
         let away_after = context.config.timing.election_timeout();
-        self.members.applied().voters.iter().all(|member| {
+        self.members.applied().data_voters().all(|member| {
             if member.replica == self.replica {
                 has_room(self.space_credit(context))
             } else {

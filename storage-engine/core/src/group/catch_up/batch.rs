@@ -14,12 +14,22 @@ use crate::group::lost::note_received;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
 
+/// What a reply has of the state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// All slots, and the data that the replica lacks.
+    Slots,
+    /// All slots, and all data.
+    Full,
+    /// A witness's: only the slots that have changed.
+    Changes,
+}
+
 /// One reply.
 pub(super) struct Batch {
     /// The first address after it.
     pub(super) end: u64,
-    /// All of its data was asked for.
-    pub(super) is_in_full: bool,
+    pub(super) extent: Extent,
     /// By the number of their leaf.
     pub(super) rows: BTreeMap<u64, Vec<StagedRow>>,
     kept: Vec<KeptSlots>,
@@ -48,6 +58,14 @@ impl Batch {
     /// Whether the state has nothing new in the leaves of this number, and has lost nothing there.
     pub(super) fn is_unchanged(&self, number: u64) -> bool {
         self.kept(number) == Some(&SlotMask::ALL) && !self.rows.contains_key(&number)
+    }
+
+    /// Whether staging needs the leaves of this number.
+    pub(super) fn touches(&self, number: u64) -> bool {
+        match self.extent {
+            Extent::Changes => self.rows.contains_key(&number),
+            Extent::Slots | Extent::Full => !self.is_unchanged(number),
+        }
     }
 
     fn add(&mut self, owner: LogIndex, rows: Vec<Row>, mut block: DiskBlock) {
@@ -93,12 +111,12 @@ impl Batches {
         group: GroupId,
         portions: Vec<(Portion, Bytes)>,
         kept: Vec<KeptSlots>,
-        (end, is_in_full): (u64, bool),
+        (end, extent): (u64, Extent),
     ) -> Option<u64> {
         let bytes: u64 = portions.iter().map(|(_, data)| data.len() as u64).sum();
         let mut batch: Batch = Batch {
             end,
-            is_in_full,
+            extent,
             rows: BTreeMap::new(),
             unplaced: BTreeMap::new(),
             last: Ticket(0),

@@ -225,7 +225,9 @@ impl Group {
             return self.catch_up.convergence.laggards.clear();
         }
         let mut before: Vec<Laggard> = std::mem::take(&mut self.catch_up.convergence.laggards);
-        for replica in Vec::from_iter(self.follower_space.catching_up(self.node.raft.raft_log.committed)) {
+        let lagging = self.follower_space.catching_up(self.node.raft.raft_log.committed);
+        // A witness is sent almost nothing of what is written.
+        for replica in Vec::from_iter(lagging.filter(|replica| !self.members.applied().is_witness(*replica))) {
             let mut laggard: Laggard = before
                 .extract_if(.., |laggard| laggard.replica == replica)
                 .next()

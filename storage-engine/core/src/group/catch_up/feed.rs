@@ -64,7 +64,10 @@ impl Group {
 
     /// Whether the entries from `first` on are throttled: those to a learner, until it was sent all that is applied.
     pub(in crate::group) fn is_fed(&self, replica: ReplicaId, first: u64) -> bool {
-        first <= self.applied.index() && !self.members.applied().is_voter(replica) && !self.is_external()
+        first <= self.applied.index()
+            && !self.members.applied().is_voter(replica)
+            && !self.members.applied().is_witness(replica)
+            && !self.is_external()
     }
 
     /// Forgets the first entry, so that a learner that has nothing is offered the state.
@@ -74,7 +77,7 @@ impl Group {
             .applied()
             .learners
             .iter()
-            .any(|learner| self.matched(learner.replica) == 0)
+            .any(|learner| self.matched(learner.replica) == 0 && !learner.is_witness())
             && self.is_leader()
             && !self.is_external()
             && context.config.limits.log_kept_max != 0

@@ -75,6 +75,8 @@ impl Group {
             });
             // So that a checkpoint in progress does not count the entries of the log that goes.
             context.discard_map(group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+        } else if state.is_witness(self.replica) {
+            self.map.install_mirrored(LogIndex(self.applied.index()), &state);
         } else {
             self.map.install_transfer(&state);
             self.book_transfer(context);

@@ -16,7 +16,7 @@ use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::peer::{CatchUpOffer, PeerMessage};
 use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::Message;
-use raft::{ProgressState, SnapshotStatus};
+use raft::{Progress, ProgressState, SnapshotStatus};
 
 use super::super::Group;
 use crate::disk::DiskContext;
@@ -58,8 +58,17 @@ impl Leading {
 
 impl Group {
     /// Sees to it that those who need a state can be offered one.
-    pub(in crate::group) fn serve_lagging(&mut self, context: &DiskContext) {
-        let wanted = self.node.mut_store().take_snapshots_wanted();
+    pub(in crate::group) fn serve_lagging(&mut self, context: &mut DiskContext) {
+        let mut wanted = self.node.mut_store().take_snapshots_wanted();
+        if wanted.is_empty() {
+            return;
+        }
+        for witness in Vec::from_iter(wanted.extract_if(.., |replica| self.members.applied().is_witness(*replica))) {
+            let progress: Option<&Progress> = self.node.raft.prs().get(witness.get());
+            if progress.is_some_and(|progress| progress.state != ProgressState::Snapshot) {
+                self.offer_to_witness(context, witness);
+            }
+        }
         if wanted.iter().all(|replica| self.is_paused(context, *replica)) || !self.is_leader() {
             return;
         }
@@ -171,6 +180,10 @@ impl Group {
         let to = ReplicaId(message.to);
         self.discard_appends(context, to, 0);
         self.follower_space.note_absence(to);
+        if self.members.applied().is_witness(to) {
+            self.offer_to_witness(context, to);
+            return;
+        }
         if self.is_paused(context, to) {
             return;
         }
@@ -201,8 +214,36 @@ impl Group {
             term: Term(message.term),
             blocks: self.catch_up.mark.as_ref().map_or(0, |mark| mark.blocks),
             state,
+            mirrored: self.map.mirrored(),
         };
         context.send_grant(disk);
         context.send(disk, PeerMessage::CatchUpOffer(offer));
+    }
+
+    /// Offers a witness the applied state, if that is mirrored. It has no blocks then, and needs no mark. Returns whether it did.
+    pub(in crate::group) fn offer_to_witness(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
+        let is_due: bool = self.is_leader() && self.is_mirrored(self.applied.index());
+        let Some(disk) = self.address(to).filter(|disk| is_due && context.links.is_up(*disk)) else {
+            return false;
+        };
+        let Some(state) = self.applied_state() else {
+            return false;
+        };
+        self.discard_appends(context, to, self.node.raft.msgs.len());
+        self.follower_space.note_absence(to);
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) {
+            progress.become_snapshot(state.index.get());
+        }
+        self.catch_up.leading.heard.insert(to, context.now);
+        let offer: CatchUpOffer = CatchUpOffer {
+            group: self.spec.group,
+            from: self.replica,
+            to,
+            term: Term(self.term()),
+            blocks: 0,
+            state,
+            mirrored: None,
+        };
+        context.send(disk, PeerMessage::CatchUpOffer(offer))
     }
 }

@@ -25,14 +25,27 @@ impl Group {
         if self.catch_up.mark.is_some() {
             return;
         }
+        let Some(state) = self.applied_state() else { return };
+        let Some(marked) = self.map.mark(index) else { return };
+        tracing::info!(group = %self.spec.group, %index, "keeping a state for replicas that are behind the log");
+        let offered = OfferedState {
+            last: state.last(),
+            members: conf_state(self.members.applied()),
+        };
+        self.node.mut_store().offer(Some(offered));
+        let blocks: u64 = self.map.lasting_blocks();
+        self.catch_up.mark = Some(Mark { state, blocks, marked });
+    }
+
+    /// The state as of what is applied.
+    pub(super) fn applied_state(&self) -> Option<VolumeState> {
         if self.map.snapshot_count() > STATE_SNAPSHOTS_MAX {
             tracing::error!(group = %self.spec.group, "more snapshots than a state can name: delete some");
-            return;
+            return None;
         }
-        let Some(marked) = self.map.mark(index) else { return };
         let membership = self.members.applied();
-        let state = VolumeState {
-            index,
+        Some(VolumeState {
+            index: LogIndex(self.applied.index()),
             term: Term(self.applied.term()),
             epoch: self.attachment.epoch(),
             holder: self.attachment.holder(),
@@ -46,15 +59,7 @@ impl Group {
             voters: membership.voters.clone(),
             learners: membership.learners.clone(),
             snapshots: self.map.state_snapshots().collect(),
-        };
-        tracing::info!(group = %self.spec.group, %index, "keeping a state for replicas that are behind the log");
-        let offered = OfferedState {
-            last: state.last(),
-            members: conf_state(membership),
-        };
-        self.node.mut_store().offer(Some(offered));
-        let blocks: u64 = self.map.lasting_blocks();
-        self.catch_up.mark = Some(Mark { state, blocks, marked });
+        })
     }
 
     /// Ends keeping it.

@@ -83,7 +83,8 @@ pub(super) fn plan(
     seeded: Seeded,
 ) -> AnswerPlan {
     let end: u64 = request.stream.map_or(END, |grant| grant.end);
-    let is_incremental: bool = request.stream.is_some_and(|grant| grant.is_incremental) && request.have < request.mark;
+    let is_incremental: bool =
+        request.stream.is_some_and(|grant| grant.is_incremental) && request.have < request.mark && !map.is_witness();
     let (mut answer, mut bytes, mut leaves): (AnswerPlan, usize, usize) = (AnswerPlan::default(), 0, 0);
     while let Some(number) = map
         .next_leaf(at / LEAF_SLOTS)
@@ -128,7 +129,7 @@ fn data_blocks(rows: &[Planned]) -> u64 {
     rows.iter().map(|planned| u64::from(planned.row.data_blocks())).sum()
 }
 
-/// What the state has in a range of one leaf.
+/// What the state has in a range of one leaf. A witness has only what has changed, and must not send what is obsolete.
 fn rows_of(map: &BlockMap, request: &CatchUpRequest, range: Range<u64>) -> Vec<Planned> {
     let (number, first) = (range.start / LEAF_SLOTS, range.start % LEAF_SLOTS);
     let origin = number * LEAF_SLOTS;
@@ -141,6 +142,11 @@ fn rows_of(map: &BlockMap, request: &CatchUpRequest, range: Range<u64>) -> Vec<P
             Owner::Delta(at) => LogIndex(at),
         };
         rows.extend(pieces.iter().map(|piece| planned(owner, origin, piece, request)));
+    }
+    if map.is_witness() {
+        rows.retain(|Planned { row, .. }| {
+            row.content != RowContent::Kept && !(LogIndex(1)..=request.have).contains(&row.birth)
+        });
     }
     rows
 }

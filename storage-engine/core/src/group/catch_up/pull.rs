@@ -16,6 +16,7 @@ use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
+use super::batch::Extent;
 use super::flow::{REPLY_BYTES_MIN, reply_cost};
 use super::receive::{OpenRequest, REPLY_ROOM_BLOCKS, Receiver};
 use crate::disk::DiskContext;
@@ -99,6 +100,14 @@ impl Receiver {
         ];
         let window: u64 = bounds.into_iter().flatten().min().unwrap_or(0) / context.catch_up.receivers();
         window.max(REPLY_BYTES_MIN).saturating_sub(self.batches.waiting_bytes())
+    }
+
+    const fn extent(&self) -> Extent {
+        match (self.offer.mirrored, self.in_full) {
+            (Some(_), _) => Extent::Changes,
+            (None, true) => Extent::Full,
+            (None, false) => Extent::Slots,
+        }
     }
 
     /// A reply that ends at this address was taken.
@@ -205,10 +214,8 @@ impl Group {
             return;
         }
         (receiver.urgency, receiver.heard) = (urgency, context.now);
-        let Some(bytes) = receiver
-            .batches
-            .push(context, self.spec.group, portions, kept, (end.0, receiver.in_full))
-        else {
+        let reach: (u64, Extent) = (end.0, receiver.extent());
+        let Some(bytes) = receiver.batches.push(context, self.spec.group, portions, kept, reach) else {
             receiver.asked = None;
             return;
         };

@@ -69,7 +69,7 @@ impl Group {
     }
 
     /// A leader offers a state to this replica.
-    pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, offer: CatchUpOffer) {
+    pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, mut offer: CatchUpOffer) {
         let is_cut: bool = offer.state.size_blocks == 0;
         let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
         if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
@@ -85,7 +85,11 @@ impl Group {
             // raft-rs tells the leader how far the log goes: it restores nothing.
             return self.step_raft(snapshot_message(&offer));
         }
-        if !self.is_staging() && self.is_to_renew(context, &offer) {
+        if !self.prepare_for_changes(context, &mut offer) {
+            return;
+        }
+        let state: &VolumeState = &offer.state;
+        if !self.is_staging() && self.is_to_renew(context, &offer) && self.may_renew(context, &offer) {
             self.catch_up.renewal = Some(offer);
             return;
         }
@@ -93,6 +97,7 @@ impl Group {
             Some(receiver) if receiver.offer.state.last() == state.last() => {
                 if offer.term >= receiver.offer.term {
                     receiver.asked.take_if(|_| receiver.source != disk);
+                    receiver.in_full &= offer.mirrored.is_none();
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
                     receiver.heard = context.now;
                     self.lacks_nothing(context);
@@ -101,8 +106,30 @@ impl Group {
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
             _ => self.begin_receiving(context, disk, offer),
         }
-        self.catch_up.renewal = self.renewal_in_place(context);
+        self.catch_up.renewal = self
+            .renewal_in_place(context)
+            .filter(|offer| self.may_renew(context, offer));
         self.ask_next(context);
+    }
+
+    /// A witness offers only the changes since its mirrored entry, so the replica must have applied that, and nothing of another state.
+    /// Returns whether the offer can be taken, and completes its count of blocks.
+    fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
+        let Some(mirrored) = offer.mirrored else { return true };
+        if self.applied.index() < mirrored.index.get() && self.needs_no(mirrored) {
+            self.node.raft.raft_log.commit_to(mirrored.index.get());
+            self.drive(context);
+        }
+        if self.applied.index() < mirrored.index.get() {
+            return false;
+        }
+        if !self.map.may_stage_changes(&offer.state) {
+            self.abandon_transfer(context);
+            return false;
+        }
+        let staged_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.staged_blocks);
+        offer.blocks += self.map.lasting_blocks().saturating_sub(staged_blocks);
+        true
     }
 
     /// Whether the log leads to the state that ends with this entry.
@@ -141,7 +168,8 @@ impl Group {
             return;
         }
         tracing::info!(%group, mark = %state.index, %have, from = %offer.from, "the log is too far behind: receiving the leader's state");
-        if !self.is_external() && self.transfer_target() != Some(state.last()) {
+        let has_blocks: bool = !self.is_external() && !state.is_witness(self.replica);
+        if has_blocks && self.transfer_target() != Some(state.last()) {
             self.catch_up.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
             context.log.push(Record::StageBegin {
@@ -167,8 +195,7 @@ impl Group {
             round_trip: RoundTrip::default(),
             urgency: Urgency::Normal,
             batches: Batches::default(),
-            // A cut has no blocks.
-            is_stored: self.is_external(),
+            is_stored: !has_blocks,
             bytes: 0,
         });
         self.book_transfer(context);

@@ -10,6 +10,9 @@
 //! acknowledge `s`. The quorum that did excludes it, and has everything up to `s`. Nor did it acknowledge a committed entry after `s`,
 //! or its log would match the committed log through `s`. So no quorum depends on this disk.
 //!
+//! That quorum may include a witness, which relies on this replica for everything mirrored. So a voter beside a witness first has
+//! itself demoted, and nobody discards its state for a witness's offer.
+//!
 //! # Why elections stay safe
 //! - The replica keeps its term and vote, so it still votes once per term.
 //! - It votes only for a candidate whose log is at least as up to date as `s`, the *floor*. Every legitimate leader's is. Without this
@@ -26,6 +29,7 @@
 
 use cairn_api::ids::LogIndex;
 use cairn_format::entry::EntryId;
+use cairn_format::member::{Member, has_witness};
 use cairn_format::peer::{CatchUpOffer, RaftKind, RaftMessage};
 use cairn_format::volume_state::VolumeState;
 use raft::RaftLog;
@@ -58,6 +62,16 @@ impl Group {
         let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;
         self.catch_up.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
+    }
+
+    /// Whether the others can do without this replica's state. If not, it asks to be demoted.
+    pub(super) fn may_renew(&mut self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
+        let voters: &[Member] = &offer.state.voters;
+        let is_needed: bool = has_witness(voters) && voters.iter().any(|voter| voter.replica == self.replica);
+        if is_needed && offer.mirrored.is_none() {
+            self.witnessing.ask_for_demotion(context.now);
+        }
+        (!is_needed && offer.mirrored.is_none()) || mutated!(context.seeded, RenewsBesideWitness)
     }
 
     /// The offer for which the replica is to begin anew.

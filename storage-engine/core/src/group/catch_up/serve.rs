@@ -177,6 +177,10 @@ impl Group {
 
     fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
         self.marked_state().map(|state| (state.index, state.term)) == Some((request.mark, request.mark_term))
+            && self
+                .map
+                .mirrored()
+                .is_none_or(|mirrored| mirrored.index <= request.have)
     }
 
     /// Forgets the stream of one member, or of all.

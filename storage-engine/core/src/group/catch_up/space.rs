@@ -63,8 +63,9 @@ impl Group {
             }
             return None;
         }
-        let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
-        if context.room(self.is_external()).free_blocks < needed {
+        let is_bare: bool = self.is_external() || offer.state.is_witness(self.replica);
+        let needed: u64 = if is_bare { 1 } else { REPLY_ROOM_BLOCKS };
+        if context.room(is_bare).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
             self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.is_staging();
             return None;

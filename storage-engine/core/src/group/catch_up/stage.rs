@@ -4,10 +4,10 @@ use cairn_format::entry::EntryId;
 use cairn_format::transfer::Transfer;
 
 use super::super::Group;
-use super::batch::Batches;
+use super::batch::{Batches, Extent};
 use crate::disk::DiskContext;
 use crate::log::Ticket;
-use crate::map::{DiskBlock, LEAF_SLOTS, Mismatch, Missing, StagedRow};
+use crate::map::{DiskBlock, DiskRun, LEAF_SLOTS, Mismatch, Missing, StagedRow};
 
 impl Group {
     /// Whether a state is being received, or a part of one is in the map.
@@ -97,7 +97,11 @@ impl Group {
             let next: Option<u64> = received
                 .into_iter()
                 .chain(kept)
-                .chain(self.map.next_leaf(from / LEAF_SLOTS))
+                .chain(
+                    self.map
+                        .next_leaf(from / LEAF_SLOTS)
+                        .filter(|_| batch.extent != Extent::Changes),
+                )
                 .min();
             let Some(number) = next.filter(|number| from.max(number * LEAF_SLOTS) < batch.end) else {
                 self.map.skip_to(batch.end);
@@ -110,16 +114,19 @@ impl Group {
                 cost += slots;
                 continue;
             }
-            let missing: Missing = self.map.evicted_ahead(number, |ahead| !batch.is_unchanged(ahead));
+            let missing: Missing = self.map.evicted_ahead(number, |ahead| batch.touches(ahead));
             if !missing.is_empty() {
                 return missing;
             }
             let rows: &[StagedRow] = batch.rows.get(&number).map_or(&[], Vec::as_slice);
-            match self.map.stage_leaf(number, batch.end, rows, batch.kept(number), |run| {
-                context.segments.born(run);
-            }) {
+            let born = |run: DiskRun| context.segments.born(run);
+            let staged: Result<u64, Mismatch> = match batch.extent {
+                Extent::Changes => self.map.stage_changes(number, batch.end, rows, born),
+                Extent::Slots | Extent::Full => self.map.stage_leaf(number, batch.end, rows, batch.kept(number), born),
+            };
+            match staged {
                 Ok(slots) => cost += slots,
-                Err(Mismatch) if batch.is_in_full => {
+                Err(Mismatch) if batch.extent != Extent::Slots => {
                     tracing::error!(group = %self.spec.group, leaf = number, "the leader's state does not descend from this replica's");
                     self.abandon_transfer(context);
                 }

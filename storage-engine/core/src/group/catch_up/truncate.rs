@@ -87,6 +87,7 @@ impl Group {
             *matched >= self.node.store().truncated() && self.node.store().bytes_after(*matched) < bytes_max
         };
         self.other_voters()
+            .filter(|voter| !self.members.applied().is_witness(*voter))
             .map(|voter| self.matched(voter))
             .filter(is_served)
             .min()

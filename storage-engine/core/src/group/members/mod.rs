@@ -8,7 +8,7 @@
 //! (`cairn_catalogue::steps`).
 //!
 //! # Why no step loses a write or allows two leaders
-//! - A change adds a learner, promotes a learner or removes a member. It is a log entry ([`EntryHeader::Members`]), and takes effect on
+//! - A change adds a learner, promotes a learner, demotes a voter or removes a member. It is a log entry ([`EntryHeader::Members`]), and takes effect on
 //!   each replica when that entry is applied (`Membership::apply`).
 //! - Consecutive configurations differ by at most one voter, so any two of their quorums intersect. That is all that Raft needs,
 //!   provided that replicas which could be elected or count a quorum are never more than one change apart.
@@ -91,7 +91,7 @@ fn conf_change(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeV2 {
 /// A change as raft-rs sees it. Of a salvage, that is its first step.
 fn conf_change_of(change: &MemberChange) -> ConfChangeV2 {
     let kind: ConfChangeType = match change {
-        MemberChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
+        MemberChange::AddLearner(_) | MemberChange::Demote(_) => ConfChangeType::AddLearnerNode,
         MemberChange::Promote(_) | MemberChange::Salvage(_) => ConfChangeType::AddNode,
         MemberChange::Remove(_) => ConfChangeType::RemoveNode,
     };
@@ -254,29 +254,36 @@ impl Group {
         if !self.may_propose(context, origin) {
             return;
         }
-        let refused = |reason| Err(CommandError::Refused(reason));
+        match self.propose_change(context, change) {
+            Ok(Effect::Changes) => _ = self.note_proposal(context, origin, 0, None),
+            Ok(Effect::Nothing) => context.end_command(id, Ok(CommandReply::Done)),
+            Err(reason) => context.end_command(id, Err(CommandError::Refused(reason))),
+        }
+    }
+
+    /// Proposes a change for which nobody waits yet, unless it would have no effect.
+    pub(super) fn propose_change(
+        &mut self,
+        context: &mut DiskContext,
+        change: &MemberChange,
+    ) -> Result<Effect, String> {
         if !self.leads_with_all_applied() {
-            let reason = "the leader is new and has not committed an entry of its own yet: ask again".to_owned();
-            return context.end_command(id, refused(reason));
+            return Err("the leader is new and has not committed an entry of its own yet: ask again".to_owned());
         }
         if self.node.raft.has_pending_conf() {
-            let reason = "another change of the members is under way: ask again".to_owned();
-            return context.end_command(id, refused(reason));
+            return Err("another change of the members is under way: ask again".to_owned());
         }
-        match self.members.applied.check(change) {
-            Ok(Effect::Nothing) => return context.end_command(id, Ok(CommandReply::Done)),
-            Ok(Effect::Changes) => {}
-            Err(reason) => return context.end_command(id, refused(reason)),
+        if self.members.applied.check(change)? == Effect::Nothing {
+            return Ok(Effect::Nothing);
         }
-        if let Err(reason) = self.check_live(context, change) {
-            return context.end_command(id, refused(reason));
-        }
+        self.check_live(context, change)?;
+        self.check_mirrored(context, change)?;
         let header = EntryHeader::Members { change: *change }.encode().to_vec();
         if let Err(error) = self.node.propose_conf_change(header, conf_change_of(change)) {
             tracing::debug!(group = %self.spec.group, %error, "change of members dropped");
-            return context.end_command(id, refused("the leader is busy: ask again".to_owned()));
+            return Err("the leader is busy: ask again".to_owned());
         }
-        self.note_proposal(context, origin, 0, None);
+        Ok(Effect::Changes)
     }
 
     /// Whether the group would still be able to commit with those of its members who answer now.
@@ -284,8 +291,10 @@ impl Group {
         match *change {
             MemberChange::AddLearner(_) | MemberChange::Salvage(_) => Ok(()),
             MemberChange::Promote(replica) => self.check_caught_up(context, replica),
-            MemberChange::Remove(replica) if replica == self.replica => Err(self.hand_over(context)),
-            MemberChange::Remove(replica) => {
+            MemberChange::Remove(replica) | MemberChange::Demote(replica) if replica == self.replica => {
+                Err(self.hand_over(context))
+            }
+            MemberChange::Remove(replica) | MemberChange::Demote(replica) => {
                 let left = self.members.applied.voters.iter().map(|member| member.replica);
                 let left: Vec<ReplicaId> = left.filter(|voter| *voter != replica).collect();
                 let silent = left.iter().filter(|voter| !self.is_live(context, **voter));
@@ -386,10 +395,12 @@ impl Group {
     /// Applies a change, here and in raft-rs. Returns whether it had an effect.
     pub(super) fn apply_members(&mut self, context: &mut DiskContext, index: u64, change: &MemberChange) -> bool {
         let before: Vec<ReplicaId> = self.members.applied.all().map(|member| member.replica).collect();
+        self.advance_mirrored(context);
         if !self.members.applied.apply(LogIndex(index), change) {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
             return false;
         }
+        self.settle_mirroring(context, change);
         let mut counted = self.node.apply_conf_change(&conf_change_of(change));
         if let MemberChange::Salvage(_) = change {
             for fenced in before.into_iter().filter(|former| *former != change.replica()) {

@@ -21,6 +21,7 @@ use crate::disk::base::Query;
 use crate::disk::{DiskContext, Origin};
 use crate::event::Base;
 use crate::group::Group;
+use crate::mutation::mutated;
 
 /// What is known about the completeness of a replica's snapshots.
 #[derive(Debug, Default)]
@@ -63,7 +64,8 @@ impl Group {
             Query::Blocks { snapshot: Some(id), .. } | Query::Status { snapshot: Some(id), .. } => id,
             _ => return false,
         };
-        if self.is_leader() || self.map.snapshot(snapshot).is_none() {
+        let lacks_data: bool = self.map.is_witness() && !mutated!(context.seeded, WitnessServesReads);
+        if self.is_leader() || lacks_data || self.map.snapshot(snapshot).is_none() {
             return false;
         }
         if self.leader().is_none() {

@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_api::units::BLOCK_SIZE;
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
@@ -165,8 +165,12 @@ impl Group {
         if wire.index.get() < matched {
             skip_acknowledged(&mut wire, matched);
         }
+        let is_any_held: bool = !follower.held.is_empty();
+        if self.witnessing.is_leading() && !self.adapt_append(context, &mut wire, state) {
+            return;
+        }
         if wire.entries.is_empty() {
-            if follower.held.is_empty() {
+            if !is_any_held {
                 self.send_wire(context, wire);
             }
             return;
@@ -186,17 +190,17 @@ impl Group {
     /// What an entry counts for in a window.
     pub(super) fn entry_bytes(&self, index: u64, header: &Bytes) -> usize {
         match self.node.store().get(index).map(|kept| kept.payload.len()) {
-            Some(bytes @ 1..) => bytes,
+            Some(bytes @ 1..) if !EntryHeader::is_elided(header) => bytes,
             _ => ENTRY_BYTES_MIN.max((payload_blocks(header).unwrap_or(0) * BLOCK_SIZE) as usize),
         }
     }
 
     /// Leaves in an append what one message takes. Returns the rest, and the bytes of what is left.
     fn split_append(&self, wire: &mut RaftMessage) -> (Option<RaftMessage>, usize) {
-        let mut total: usize = 0;
+        let (mut total, withheld): (usize, Option<u64>) = (0, self.first_withheld(wire.to));
         for (place, entry) in wire.entries.iter().enumerate() {
             let bytes: usize = self.entry_bytes(entry.index.get(), &entry.header);
-            if place > 0 && total + bytes > SEND_BYTES_MAX {
+            if place > 0 && (total + bytes > SEND_BYTES_MAX || withheld == Some(entry.index.get())) {
                 let PeerEntry { index, term, .. }: PeerEntry = wire.entries[place - 1];
                 let entries: Vec<PeerEntry> = wire.entries.split_off(place);
                 return (
@@ -267,6 +271,9 @@ impl Group {
     /// Whether anything but the link's window keeps entries from a follower: its free space, or the limits on rebuilds. Entries that are
     /// not committed were admitted with its space in mind.
     fn may_send_from(&mut self, context: &mut DiskContext, to: ReplicaId, first: u64) -> bool {
+        if let Some(withheld) = self.first_withheld(to) {
+            return first < withheld;
+        }
         if first > self.node.raft.raft_log.committed {
             return true;
         }
@@ -300,6 +307,18 @@ impl Group {
             self.allow_appends(to, MESSAGES_IN_FLIGHT_MAX);
         } else if self.may_send_from(context, to, next) {
             self.followers.list[place].wait_for_turn(context, self.spec.group);
+        }
+    }
+
+    /// Probes a follower again without waiting for its next heartbeat, unless a probe is in flight.
+    pub(super) fn repeat_probe(&mut self, context: &mut DiskContext, to: ReplicaId) {
+        if self
+            .position(to)
+            .is_some_and(|position| position.state == ProgressState::Probe)
+            && self.is_live(context, to)
+            && let Some(follower) = self.followers.get_mut(to).filter(|follower| follower.sent.is_empty())
+        {
+            follower.wait_for_turn(context, self.spec.group);
         }
     }
 

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+use cairn_api::ids::ReplicaId;
 use raft::ProgressState;
 
 use crate::disk::{DiskContext, Origin};
@@ -27,6 +28,9 @@ impl Group {
                 entries.contains(&progress.next_idx)
                     && progress.state == ProgressState::Replicate
                     && *replica != self.replica.get()
+                    && self
+                        .first_withheld(ReplicaId(*replica))
+                        .is_none_or(|first| first == u64::MAX)
             })
     }
 

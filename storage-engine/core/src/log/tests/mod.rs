@@ -254,11 +254,7 @@ impl Rig {
 
     pub(super) fn group_created(&mut self) -> Record {
         self.next_index += 1;
-        let member = Member {
-            replica: ReplicaId(1),
-            node: NodeId::from_bytes([1; 16]),
-            disk: DISK,
-        };
+        let member = Member::data(ReplicaId(1), NodeId::from_bytes([1; 16]), DISK);
         Record::GroupCreated {
             spec: GroupSpec {
                 base: None,

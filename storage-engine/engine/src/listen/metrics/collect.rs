@@ -44,6 +44,7 @@ impl Collector for EngineCollector {
         };
         stages(&engine.metrics, &mut encoder)?;
         disks(&engine, &mut encoder)?;
+        witnesses(&engine.metrics, &mut encoder)?;
         damage(&engine, &mut encoder)?;
         super::each::encode(&engine, &mut encoder)?;
         super::health::encode(&engine, &mut encoder)?;
@@ -81,7 +82,17 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
 /// Gauges of each volume: name, help, how to read it.
-const VOLUME_GAUGES: [(&str, &str, ReadVolume); 8] = [
+const VOLUME_GAUGES: [(&str, &str, ReadVolume); 10] = [
+    (
+        "cairn_volume_witness_full",
+        "1 while writes wait because one of a volume's two replicas is missing and its witness is full",
+        |volume| volume.is_witness_full.into(),
+    ),
+    (
+        "cairn_volume_one_copy",
+        "1 while a volume with two replicas goes on without one of them and without its witness",
+        |volume| volume.has_one_copy.into(),
+    ),
     (
         "cairn_volume_lost_bytes",
         "Bytes of a volume and its snapshots that are corrupt on every reachable replica, reported by the volume's leader",
@@ -300,6 +311,18 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
                     .iter()
                     .all(|view| view.state == DiskState::Ok && view.unresponsive_for().is_none()),
             ),
+        )?;
+    }
+    Ok(())
+}
+
+fn witnesses(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let help: &str = "Bytes that the witnesses on the disk store for replicas that lack them";
+    let mut family = encoder.encode_descriptor("cairn_disk_witness_bytes", help, None, MetricType::Gauge)?;
+    for (disk, blocks) in metrics.witness_blocks() {
+        gauge(
+            family.encode_family(&[("disk", disk.to_string().as_str())])?,
+            blocks * BLOCK_BYTES,
         )?;
     }
     Ok(())

@@ -5,6 +5,7 @@ mod each;
 mod health;
 mod values;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -57,12 +58,22 @@ async fn metrics(State(shared): State<Shared>) -> Response {
 
 /// Has the disks say what the volumes take that are led here: so each volume is told by one engine only.
 async fn ask_volumes(engine: &Engine) {
-    let groups = local_groups(engine, None).await.into_iter();
-    let led = groups.filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
+    type Groups = Vec<(DiskId, GroupStatus)>;
+    let (witnesses, groups): (Groups, Groups) =
+        (local_groups(engine, None).await.into_iter()).partition(|(_, status)| status.mirrored.is_some());
+    let mut stored: BTreeMap<DiskId, u64> = BTreeMap::new();
+    for (disk, status) in witnesses {
+        *stored.entry(disk.whole()).or_default() += status.space.stored();
+    }
+    engine.metrics.witnesses_told(stored);
+    let led =
+        (groups.into_iter()).filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
     let space = |(_, status): (DiskId, GroupStatus)| {
         let space = VolumeSpace {
             size_blocks: status.size_blocks,
             space: status.space,
+            is_witness_full: status.is_witness_full,
+            has_one_copy: status.has_one_copy(),
             lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
             recovery_window_s: status
                 .history

@@ -175,6 +175,7 @@ impl ScenarioRun<'_> {
     ) -> GroupSpec {
         let mut spec = self.users[volume].created.clone();
         spec.members.clone_from(&self.users[volume].load.spec.members);
+        spec.members.sort_by_key(|member| member.kind);
         spec.group = GroupId(group_of(volume).get() + GROUPS_APART * (number as u64 + 1));
         spec.size_blocks = blocks + if rng.chance(30) { 1 + rng.below(700) } else { 0 };
         spec.base = Some(Base {

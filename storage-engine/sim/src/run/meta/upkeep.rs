@@ -110,11 +110,7 @@ impl ScenarioRun<'_> {
             .filter(|_| !upkeep.is_over && upkeep.rng.chance(3))?;
         let old: Member = present.members[upkeep.rng.pick(present.members.len())];
         let replica: ReplicaId = ReplicaId(present.replica_last().get() + 1);
-        let new = Member {
-            replica,
-            node: node_id(node),
-            disk: disk_id(node),
-        };
+        let new = Member::data(replica, node_id(node), disk_id(node));
         let commands: VecDeque<Command> = VecDeque::from([
             Command::CreateGroup {
                 spec: upkeep.created.clone(),

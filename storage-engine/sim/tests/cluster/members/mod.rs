@@ -180,11 +180,7 @@ pub(super) fn numbers(members: &[Member]) -> Vec<u64> {
 
 /// A replica that is to be made on a node.
 pub(super) fn newcomer(replica: u64, node: usize) -> Member {
-    Member {
-        replica: ReplicaId(replica),
-        node: node_id(node),
-        disk: disk_id(node),
-    }
+    Member::data(ReplicaId(replica), node_id(node), disk_id(node))
 }
 
 #[test]

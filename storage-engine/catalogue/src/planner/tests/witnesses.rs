@@ -1,0 +1,90 @@
+//! Volumes with two replicas and a witness.
+
+use cairn_api::ids::GroupId;
+use cairn_core::event::Member;
+
+use super::Scene;
+use crate::shape::{Shape, WITNESS_POOL};
+
+const VOLUME: GroupId = GroupId::FIRST_VOLUME;
+
+impl Scene {
+    fn reach_count(&mut self, count: u32) {
+        self.set_count(VOLUME, count);
+        self.settle();
+    }
+
+    fn shape(&self) -> Shape {
+        self.catalogue.volumes[&VOLUME].shape()
+    }
+
+    fn witness_nodes(&self) -> Vec<u8> {
+        let members = self.catalogue.volumes[&VOLUME].members().into_iter();
+        Vec::from_iter(members.filter(Member::is_witness).map(|own| own.node.to_bytes()[0]))
+    }
+}
+
+#[test]
+fn every_count_is_reached_from_two_and_back_with_or_without_a_spare_node() {
+    for (nodes, counts) in [(3, &[1, 3][..]), (4, &[1, 3]), (5, &[1, 3, 5]), (6, &[5])] {
+        let mut scene: Scene = Scene::new(nodes, &[&[1, 2, 3]]);
+        for count in counts.iter().flat_map(|count| [2, *count]).chain([2]) {
+            scene.reach_count(count);
+            let waiting: String = scene.waiting();
+            assert_eq!(scene.shape(), Shape::wanted(count as usize), "{nodes} nodes: {waiting}");
+        }
+    }
+}
+
+#[test]
+fn a_witness_prefers_its_pool_and_no_data_goes_there() {
+    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    scene.pool(&[3], WITNESS_POOL);
+    scene.reach_count(2);
+    assert_eq!(scene.witness_nodes(), [3]);
+    scene.reach_count(3);
+    assert_eq!(scene.nodes_of(VOLUME), [1, 2, 4]);
+}
+
+#[test]
+fn a_witness_stays_while_a_third_replica_has_no_place() {
+    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    scene.pool(&[3], WITNESS_POOL);
+    scene.reach_count(2);
+    scene.reach_count(3);
+    assert_eq!(scene.shape(), Shape::wanted(2));
+    assert!(scene.waiting().contains("has 2 of 3 replicas"), "{}", scene.waiting());
+}
+
+#[test]
+fn a_lost_member_is_replaced_by_one_of_its_kind() {
+    for (lost, witness) in [(1, 3), (3, 4)] {
+        let mut scene: Scene = Scene::new(4, &[&[1]]);
+        scene.pool(&[3], WITNESS_POOL);
+        scene.pool(&[4], "other");
+        scene.reach_count(2);
+        scene.pool(&[4], "default");
+        scene.lose(&[lost]);
+        scene.settle();
+        assert_eq!(
+            (scene.shape(), scene.witness_nodes()),
+            (Shape::wanted(2), vec![witness])
+        );
+        assert!(!scene.nodes_of(VOLUME).contains(&lost));
+    }
+}
+
+#[test]
+fn a_witness_leaves_the_zone_of_a_replica() {
+    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    scene.pool(&[3], WITNESS_POOL);
+    scene.pool(&[4], "other");
+    scene.reach_count(2);
+    scene.pool(&[4], WITNESS_POOL);
+    scene.zones("abac");
+    for _ in 0..3 {
+        scene.look(2000);
+        scene.settle();
+    }
+    assert_eq!(scene.witness_nodes(), [4]);
+}

@@ -1,0 +1,68 @@
+//! What a replica count means: 1, 3 and 5 are data replicas, and 2 is two data replicas and a witness (RFC 0021).
+//!
+//! No command names a member's kind. A new member gets the kind that its volume lacks for its count, and a successor that of the member
+//! which it replaces. So the commands keep their encoding, and all that an engine needs is `Feature::Witness`.
+
+use cairn_core::event::{Member, MemberKind};
+
+/// The replica count that comes with a witness.
+pub const WITNESS_COUNT: usize = 2;
+/// Witnesses prefer the disks of this pool to those of their volume's.
+pub const WITNESS_POOL: &str = "witness";
+
+/// How many members of each kind a group has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shape {
+    /// Data replicas.
+    pub data: usize,
+    /// Witnesses.
+    pub witnesses: usize,
+}
+
+impl Shape {
+    /// That of these members.
+    pub fn of(members: &[Member]) -> Self {
+        let witnesses: usize = members.iter().filter(|member| member.is_witness()).count();
+        Self {
+            data: members.len() - witnesses,
+            witnesses,
+        }
+    }
+
+    /// That of a volume with this replica count.
+    pub const fn wanted(count: usize) -> Self {
+        Self {
+            data: count,
+            witnesses: (count == WITNESS_COUNT) as usize,
+        }
+    }
+
+    /// All members.
+    pub const fn members(self) -> usize {
+        self.data + self.witnesses
+    }
+
+    /// Whether a witness is involved on the way to a count.
+    pub const fn involves_witness(self, count: usize) -> bool {
+        self.witnesses > 0 || count == WITNESS_COUNT
+    }
+
+    /// Whether the count needs another member of this kind.
+    pub const fn lacks(self, kind: MemberKind, count: usize) -> bool {
+        match kind {
+            MemberKind::Data => self.data < count,
+            MemberKind::Witness => self.witnesses < Self::wanted(count).witnesses,
+        }
+    }
+
+    /// The kinds of so many new members on the way to a count. Data replicas come first.
+    pub fn next_kinds(self, count: usize, more: usize) -> impl Iterator<Item = MemberKind> {
+        let witness_at: Option<usize> = self
+            .lacks(MemberKind::Witness, count)
+            .then(|| count.saturating_sub(self.data));
+        (0..more).map(move |place| match witness_at == Some(place) {
+            true => MemberKind::Witness,
+            false => MemberKind::Data,
+        })
+    }
+}

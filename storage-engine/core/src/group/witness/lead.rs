@@ -1,0 +1,258 @@
+//! What a leader sends to a witness: elided entries up to the mirrored index, and whole ones after it only while they are needed.
+//!
+//! # The mirrored index
+//! It is the highest committed index that every data voter has acknowledged. For the leader that is what its own disk has, which may be
+//! less than what is committed. It stands still while a witness votes beside a single data voter. While no witness votes, it is the
+//! commit index: [`super::members`] then decides when one may.
+//!
+//! A new leader may never hear from the other data voter, and still has to bring a lagging witness up to date. But a quorum without
+//! the witnesses consists of data voters, and includes two of them. So if all witnesses lack an entry that was committed when the leader
+//! was elected, that entry is mirrored. A witness shows this by rejecting an append. For the same reason, the state that a lagging
+//! witness is sent never needs any blocks.
+//!
+//! # Holding entries back
+//! Entries that are not due are taken back like those that a window does not take ([`crate::group::window`]). Elided ones are released in
+//! batches, so that the witness writes one frame for many.
+
+use std::time::Duration;
+
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_format::entry::{EntryHeader, EntryId};
+use cairn_format::member::{Member, has_witness};
+use cairn_format::peer::{RaftKind, RaftMessage};
+use raft::ProgressState;
+
+use super::WITNESS_LAG_MAX;
+use super::watch::Watch;
+use crate::disk::space::ledger::INDEX_CHARGE;
+use crate::disk::{DiskContext, Room};
+use crate::group::{BASE, BASE_ENTRY, Group};
+use crate::map::{IndexSize, LEAF_SLOTS};
+use crate::membership::Membership;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// Elided entries are released after so many ticks, or when there are so many.
+const BATCH_TICKS: u32 = 4;
+const BATCH_ENTRIES: u64 = 512;
+/// For so long after a write had to wait, the witness counts as full. Gateways retry more often.
+const FULL_FOR: Duration = Duration::from_secs(2);
+
+/// What the leader of a group with a witness knows.
+pub(super) struct Mirroring {
+    mirrored: EntryId,
+    /// When it last advanced.
+    mirrored_at: Timestamp,
+    /// Without payload, witnesses are sent the entries up to here.
+    released: u64,
+    ticks: u32,
+    pub(super) sends_payload: bool,
+    pub(super) watches: Vec<Watch>,
+    /// The commit index at the election, and the witnesses that have shown that they lacked it.
+    inherited: u64,
+    lacking: Vec<ReplicaId>,
+    /// No later entry was committed under earlier members.
+    pub(super) settled: u64,
+    /// Until then writes count as waiting for the witness's space.
+    full_until: Timestamp,
+    /// A data voter that has asked to be demoted.
+    pub(super) asking: Option<ReplicaId>,
+}
+
+impl Group {
+    /// The replica has been elected, or a witness was added.
+    pub(in crate::group) fn begin_mirroring(&mut self, context: &DiskContext) {
+        self.witnessing.mirroring = has_witness(self.members.applied().all()).then(|| {
+            Box::new(Mirroring {
+                mirrored: BASE_ENTRY,
+                mirrored_at: context.now,
+                released: BASE,
+                ticks: 0,
+                sends_payload: false,
+                watches: Vec::new(),
+                inherited: self.node.raft.raft_log.committed,
+                lacking: Vec::new(),
+                settled: self.node.raft.raft_log.last_index(),
+                full_until: Timestamp::default(),
+                asking: None,
+            })
+        });
+    }
+
+    /// The highest index that is known to be mirrored under the present members.
+    fn mirrored_now(&self, context: &DiskContext, mirroring: &Mirroring) -> u64 {
+        let (members, committed): (&Membership, u64) = (self.members.applied(), self.node.raft.raft_log.committed);
+        if let Some(own) = self.map.mirrored() {
+            return own.index.get();
+        }
+        if !members.has_voting_witness() {
+            return committed;
+        }
+        let counts = |voter: &&Member| voter.replica != self.replica || !mutated!(context.seeded, MirroredOmitsLeader);
+        let matched = members
+            .data_voters()
+            .filter(counts)
+            .map(|voter| self.matched(voter.replica));
+        let acknowledged: u64 = match members.data_voters().count() {
+            1 => 0,
+            _ => matched.fold(committed, u64::min),
+        };
+        let mut witnesses = members.voters.iter().filter(|voter| voter.is_witness());
+        let is_proven: bool = self.applied.index() >= mirroring.inherited
+            && witnesses.all(|witness| mirroring.lacking.contains(&witness.replica));
+        acknowledged.max(mirroring.inherited * u64::from(is_proven))
+    }
+
+    pub(in crate::group) fn advance_mirrored(&mut self, context: &DiskContext) {
+        let Some(mirroring) = self.witnessing.mirroring.as_deref().filter(|_| self.is_leader()) else {
+            return;
+        };
+        let index: u64 = self.mirrored_now(context, mirroring);
+        if index > mirroring.mirrored.index.get()
+            && let Some(term) = self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
+            && let Some(mirroring) = &mut self.witnessing.mirroring
+        {
+            let (index, term): (LogIndex, Term) = (LogIndex(index), Term(term));
+            (mirroring.mirrored, mirroring.mirrored_at) = (EntryId { index, term }, context.now);
+            if index.get() >= mirroring.released + BATCH_ENTRIES {
+                mirroring.released = index.get();
+            }
+        }
+    }
+
+    pub(in crate::group) fn is_mirrored(&self, index: u64) -> bool {
+        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        mirroring.is_some_and(|mirroring| index <= mirroring.mirrored.index.get())
+    }
+
+    /// Whether a witness has answered a message that named the present mirrored entry.
+    pub(in crate::group) fn knows_mirrored(&self, witness: ReplicaId) -> bool {
+        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        mirroring.is_some_and(|mirroring| self.lease.last_answer(self.term(), witness) > Some(mirroring.mirrored_at))
+    }
+
+    /// Time passes.
+    pub(in crate::group) fn tick_mirroring(&mut self, context: &mut DiskContext) {
+        let Some(mirroring) = &mut self.witnessing.mirroring else {
+            return;
+        };
+        mirroring.ticks += 1;
+        if mirroring.ticks >= BATCH_TICKS && mirroring.released < mirroring.mirrored.index.get() {
+            (mirroring.released, mirroring.ticks) = (mirroring.mirrored.index.get(), 0);
+        }
+        self.adjust_voters(context);
+    }
+
+    /// If the member is a witness: the first entry that it is not sent now.
+    #[inline]
+    pub(in crate::group) fn first_withheld(&self, to: ReplicaId) -> Option<u64> {
+        let mirroring: &Mirroring = self.witnessing.mirroring.as_deref()?;
+        let members: &Membership = self.members.applied();
+        members
+            .is_witness(to)
+            .then(|| match mirroring.sends_payload && members.is_voter(to) {
+                true => u64::MAX,
+                false => mirroring.released + 1,
+            })
+    }
+
+    /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
+    pub(in crate::group) fn adapt_append(
+        &mut self,
+        context: &mut DiskContext,
+        wire: &mut RaftMessage,
+        state: ProgressState,
+    ) -> bool {
+        let Some(withheld) = self.first_withheld(wire.to) else {
+            return true;
+        };
+        // Only a state tells a new replica that it is a witness.
+        let is_new: bool = wire.index.get() == BASE && self.spec.replica_last() < wire.to;
+        let is_far: bool = wire.index.get() + WITNESS_LAG_MAX < self.applied.index();
+        let is_offered: bool = (is_new || is_far) && self.offer_to_witness(context, wire.to);
+        if is_offered || is_new {
+            return false;
+        }
+        if state == ProgressState::Probe {
+            wire.entries.retain(|entry| entry.index.get() < withheld);
+        }
+        let is_elided =
+            |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);
+        for entry in wire.entries.iter_mut().take_while(|entry| is_elided(entry.index)) {
+            if let Some(header) = EntryHeader::elide(&entry.header) {
+                entry.header = header;
+            }
+        }
+        true
+    }
+
+    /// Puts the mirrored entry into an append or a heartbeat.
+    #[inline]
+    pub(in crate::group) fn tell_mirrored(&self, wire: &mut RaftMessage) {
+        if let Some(mirroring) = &self.witnessing.mirroring {
+            (wire.reject_hint, wire.commit_term) = (mirroring.mirrored.index, mirroring.mirrored.term);
+        }
+    }
+
+    /// A follower has answered.
+    #[inline]
+    pub(in crate::group) fn note_answer_for_mirroring(&mut self, context: &DiskContext, wire: &RaftMessage) {
+        let is_current: bool = wire.term.get() == self.term();
+        let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| is_current) else {
+            return;
+        };
+        if wire.kind == RaftKind::HeartbeatResponse && wire.commit_term.get() != 0 {
+            mirroring.asking = Some(wire.from);
+        }
+        // No entry after the hint is the leader's.
+        let lacks: bool =
+            wire.kind == RaftKind::AppendResponse && wire.reject && wire.reject_hint.get() < mirroring.inherited;
+        if lacks && !mirroring.lacking.contains(&wire.from) {
+            mirroring.lacking.push(wire.from);
+            self.advance_mirrored(context);
+        }
+    }
+
+    /// The least room of a voting witness, beyond what it would have to store of the writes in flight.
+    pub(super) fn witness_room(&self, context: &DiskContext) -> Option<Room> {
+        let mirrored: u64 = self.witnessing.mirroring.as_ref()?.mirrored.index.get();
+        let since: Timestamp = context.now.before(context.config.timing.election_timeout());
+        let witnesses = self.members.applied().voters.iter().filter(|voter| voter.is_witness());
+        witnesses
+            .filter_map(|witness| self.follower_space.of_witness(witness.replica, mirrored, since))
+            .min_by_key(|room| room.room_blocks)
+    }
+
+    /// The same, if the witness is sent payload. Otherwise its space holds nothing up.
+    #[inline]
+    pub(in crate::group) fn needed_witness_room(&self, context: &DiskContext) -> Option<Room> {
+        self.witnessing.mirroring.as_ref().filter(|own| own.sends_payload)?;
+        self.witness_room(context)
+    }
+
+    /// Whether a client's write has to wait for space on the witness. It never fails for that: the data replica may return.
+    #[inline]
+    pub(in crate::group) fn waits_for_witness(&mut self, context: &DiskContext, header: &EntryHeader) -> bool {
+        let Some(room) = self.needed_witness_room(context) else {
+            return false;
+        };
+        let blocks: u64 = match header {
+            EntryHeader::Zero { blocks, .. } => {
+                (blocks.div_ceil(LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES * INDEX_CHARGE).div_ceil(BLOCK_BYTES)
+            }
+            _ => header.payload_blocks().into(),
+        };
+        let waits: bool = room.room_blocks < blocks;
+        if let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| waits) {
+            mirroring.full_until = context.now.after(FULL_FOR);
+        }
+        waits
+    }
+
+    /// Whether writes have lately waited for that.
+    pub(in crate::group) fn is_witness_full(&self, now: Timestamp) -> bool {
+        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        mirroring.is_some_and(|mirroring| mirroring.sends_payload && now < mirroring.full_until)
+    }
+}

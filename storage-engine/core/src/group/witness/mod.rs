@@ -1,0 +1,150 @@
+//! Witnesses: voters that store an entry's payload only while a data replica lacks it (RFC 0021).
+//!
+//! To Raft a witness is an ordinary member, so commits, votes and leases need no new proof. What is new is one invariant:
+//!
+//! **An entry that a voting witness has elided, or freed, is committed, and durable on two data voters.** The only exception is a group
+//! with a single data voter, which does not get a second one before that has those entries.
+//!
+//! So every acknowledged write has two copies. If one node is lost, a data voter is left that has everything up to the witness's
+//! *mirrored entry*, and one of the two has the rest. [`lead`] keeps the invariant while the members stay, and [`members`] while they
+//! change. [`watch`] decides when the witness gets payload, which is only a matter of speed.
+//!
+//! This file is the witness's own side. It never serves a client. It campaigns only after it has refused a vote because its log is
+//! longer, which means that it may have writes that the candidate lacks. As the leader it sends those, from its log or as
+//! [changes](crate::map), and transfers leadership as soon as a data voter is close.
+
+mod lead;
+mod members;
+mod watch;
+
+use std::time::Duration;
+
+use cairn_api::ids::{LogIndex, Term};
+use cairn_format::entry::{EntryHeader, EntryId};
+use cairn_format::peer::{RaftKind, RaftMessage};
+
+use super::Group;
+use crate::disk::DiskContext;
+use crate::map::Missing;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// A witness that lacks no more entries counts as close. One that lacks more is sent a state instead.
+pub(super) const WITNESS_LAG_MAX: u64 = 4096;
+/// Election timeouts for which a refused vote lets a witness campaign.
+const NEEDED_TIMEOUTS: u32 = 3;
+/// For so long a data replica asks to be demoted. Its leader repeats the offer that causes it every second.
+const ASKS_FOR: Duration = Duration::from_secs(3);
+
+/// What a member of a group with a witness keeps in memory.
+#[derive(Default)]
+pub(super) struct Witnessing {
+    /// While it leads.
+    mirroring: Option<Box<lead::Mirroring>>,
+    /// On a witness: the last mirrored entry that a leader has named, until it is applied.
+    told: Option<EntryId>,
+    /// On a witness: until then it may campaign.
+    needed_until: Timestamp,
+    /// On a data replica: until then it asks to be demoted.
+    asks_until: Timestamp,
+}
+
+impl Witnessing {
+    /// Whether the replica leads a group that has a witness.
+    pub(super) const fn is_leading(&self) -> bool {
+        self.mirroring.is_some()
+    }
+
+    pub(super) fn stop_leading(&mut self) {
+        (self.mirroring, self.needed_until) = (None, Timestamp::default());
+    }
+
+    pub(super) fn is_needed(&self, now: Timestamp) -> bool {
+        now < self.needed_until
+    }
+
+    /// The replica has no space to catch up unless it discards its state.
+    pub(super) fn ask_for_demotion(&mut self, now: Timestamp) {
+        self.asks_until = now.after(ASKS_FOR);
+    }
+
+    /// Puts that into a heartbeat response.
+    pub(super) fn tell_demotion(&self, now: Timestamp, answer: &mut RaftMessage) {
+        answer.commit_term = Term((now < self.asks_until).into());
+    }
+}
+
+impl Group {
+    /// A data replica never stores an entry without its payload.
+    #[inline]
+    pub(super) fn may_store(&self, append: &RaftMessage) -> bool {
+        self.map.is_witness() || !append.entries.iter().any(|entry| EntryHeader::is_elided(&entry.header))
+    }
+
+    /// Takes the mirrored entry from a message of the leader.
+    #[inline]
+    pub(super) fn hear_mirrored(&mut self, context: &DiskContext, wire: &RaftMessage) {
+        if self.map.is_witness() {
+            let index: LogIndex = match mutated!(context.seeded, WitnessFreesAtCommit) {
+                true => LogIndex(u64::MAX),
+                false => wire.reject_hint,
+            };
+            let term: Term = wire.commit_term;
+            self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
+        }
+    }
+
+    /// Called after entries were applied or proposed.
+    #[inline]
+    pub(super) fn follow_mirrored(&mut self, context: &mut DiskContext) {
+        self.watch_data_voters(context);
+        if let Some(told) = self.witnessing.told {
+            // Both are committed, so the earlier one is mirrored too.
+            let (index, term): (LogIndex, Term) = (LogIndex(self.applied.index()), Term(self.applied.term()));
+            self.map.raise_mirrored(told.min(EntryId { index, term }));
+            self.witnessing.told.take_if(|told| told.index <= index);
+        }
+    }
+
+    /// Frees a little of what is mirrored. Returns `false` if it waits for leaves.
+    pub(super) fn free_mirrored(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
+        context.ledger.note_merge(context.now);
+        let missing: Missing = self.map.free_mirrored(slots_max);
+        let has_advanced: bool = missing.is_empty();
+        context.load(self.spec.group, &self.map, missing);
+        self.account(context);
+        has_advanced
+    }
+
+    /// A message is about to be stepped. If it asks for a vote that this witness must refuse, the witness has to lead for a moment.
+    #[inline]
+    pub(super) fn note_candidate(&mut self, context: &DiskContext, wire: &RaftMessage) {
+        if !self.map.is_witness() || !matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
+            return;
+        }
+        let raft = &mut self.node.raft;
+        if raft.raft_log.is_up_to_date(wire.index.get(), wire.log_term.get()) {
+            return;
+        }
+        let was_needed: bool = self.witnessing.is_needed(context.now);
+        self.witnessing.needed_until = context
+            .now
+            .after(context.config.timing.election_timeout() * NEEDED_TIMEOUTS);
+        // It has let its own timeout pass already, and campaigns with the next tick.
+        if !was_needed && raft.leader_id == raft::INVALID_ID {
+            raft.election_elapsed = raft.election_elapsed.max(raft.randomized_election_timeout());
+        }
+    }
+
+    /// A witness that leads sends no elided entry on, and hands over as soon as it can.
+    #[inline]
+    pub(super) fn hand_over_from_witness(&mut self, context: &mut DiskContext) {
+        let Some(mirrored) = self.map.mirrored().filter(|_| self.is_leader()) else {
+            return;
+        };
+        self.node.mut_store().truncate_front(mirrored.index.get());
+        if let Some(successor) = self.successor(context).filter(|_| !self.is_transferring()) {
+            self.transfer(context, successor);
+        }
+    }
+}

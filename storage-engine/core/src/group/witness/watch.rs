@@ -1,0 +1,174 @@
+//! When a witness gets payload: while the data voters are no quorum, or one is unreachable, far behind, or makes no progress.
+//!
+//! A fixed delay cannot tell the last case. On a saturated link a healthy commit takes hundreds of milliseconds, and payload for the
+//! witness would halve that link's throughput. So the leader measures the time *between* a voter's acknowledgements, and waits twice as
+//! long as the longest recent one. A disk that is much slower than the other's gets no such allowance. The leader's own disk is watched
+//! in the same way.
+//!
+//! After a short pause, payload stops with the voter's next acknowledgement, and writes wait for what it has missed. Otherwise the two
+//! followers could share a full link for ever. Only after an outage does it go on until the voter is near.
+
+use std::time::Duration;
+
+use cairn_api::ids::ReplicaId;
+use cairn_format::entry::ENTRY_BLOCKS_MAX;
+use cairn_format::member::Member;
+
+use crate::disk::DiskContext;
+use crate::group::leader_transfer::{CLOSE_BYTES_MAX, SERVICE_TIME_MIN, SERVICE_TIME_RATIO};
+use crate::group::{Group, GroupLog, MESSAGES_IN_FLIGHT_MAX};
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// With a tick of 50 ms, the shorter one stalls a write for at most 80 ms.
+const PATIENCE_MIN: Duration = Duration::from_millis(30);
+const PATIENCE_MAX: Duration = Duration::from_millis(500);
+/// Each acknowledgement takes this part off the longest pause, as a divisor.
+const DECAY: u32 = 64;
+
+/// The progress of one data voter.
+pub(super) struct Watch {
+    replica: ReplicaId,
+    matched: u64,
+    /// Since when it has lacked entries without acknowledging any.
+    waits_since: Option<Timestamp>,
+    /// The longest such time of late.
+    pause: Duration,
+    /// It has not been near since an outage, or since the election.
+    is_returning: bool,
+}
+
+impl Watch {
+    const fn new(replica: ReplicaId) -> Self {
+        Self {
+            replica,
+            matched: 0,
+            waits_since: None,
+            pause: Duration::ZERO,
+            is_returning: true,
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        (self.pause * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+
+    /// The voter has the log up to `matched` of `last`. Returns for how long it has made no progress.
+    fn observe(&mut self, matched: u64, last: u64, now: Timestamp) -> Duration {
+        if matched > std::mem::replace(&mut self.matched, matched)
+            && let Some(since) = self.waits_since.take()
+        {
+            // One outage must not make the leader patient.
+            self.pause = now
+                .since(since)
+                .min(self.patience())
+                .max(self.pause - self.pause / DECAY);
+        }
+        match matched < last {
+            true => now.since(*self.waits_since.get_or_insert(now)),
+            false => Duration::ZERO,
+        }
+    }
+}
+
+impl Group {
+    /// Advances the mirrored index, and decides whether witnesses get payload.
+    #[inline]
+    pub(in crate::group) fn watch_data_voters(&mut self, context: &mut DiskContext) {
+        if self.witnessing.is_leading() && self.is_leader() {
+            self.advance_mirrored(context);
+            self.decide_on_payload(context);
+        }
+    }
+
+    fn decide_on_payload(&mut self, context: &mut DiskContext) {
+        let Some(mirroring) = &mut self.witnessing.mirroring else {
+            return;
+        };
+        let mut watches: Vec<Watch> = std::mem::take(&mut mirroring.watches);
+        let (mut is_any_late, mut is_any_away): (bool, bool) = (false, false);
+        for voter in self.members.applied().data_voters() {
+            let place: usize = watches
+                .iter()
+                .position(|watch| watch.replica == voter.replica)
+                .unwrap_or_else(|| {
+                    watches.push(Watch::new(voter.replica));
+                    watches.len() - 1
+                });
+            is_any_late |= self.is_late(context, voter, &mut watches[place]);
+            is_any_away |= self.is_away(context, voter, &mut watches[place]);
+        }
+        // A slow voter is better than a full witness.
+        let is_of_use = || {
+            let is_full: bool = self
+                .witness_room(context)
+                .is_some_and(|room| room.room_blocks < ENTRY_BLOCKS_MAX.into());
+            let mut voters = self.members.applied().data_voters();
+            !is_full || !voters.all(|voter| self.is_live(context, voter.replica))
+        };
+        let sends_payload: bool = is_any_away
+            || (is_any_late && is_of_use())
+            || self.members.applied().data_voters().count() * 2 <= self.members.applied().voters.len()
+            || self.map.is_witness()
+            || mutated!(context.seeded, WitnessNeverGetsPayload);
+        let Some(mirroring) = &mut self.witnessing.mirroring else {
+            return;
+        };
+        mirroring.watches = watches;
+        if !std::mem::replace(&mut mirroring.sends_payload, sends_payload) && sends_payload {
+            let witnesses = self.members.applied().voters.iter().filter(|voter| voter.is_witness());
+            for witness in Vec::from_iter(witnesses.map(|witness| witness.replica)) {
+                self.repeat_probe(context, witness);
+            }
+        }
+    }
+
+    fn is_late(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
+        let last: u64 = self.node.raft.raft_log.last_index();
+        let waited: Duration = watch.observe(self.matched(voter.replica), last, context.now);
+        if waited <= PATIENCE_MIN {
+            return false;
+        }
+        let waited: Duration = waited.saturating_sub(context.link_delay(voter.disk));
+        let is_outage: bool = waited > PATIENCE_MAX || self.has_slow_disk(context, voter);
+        watch.is_returning |= is_outage;
+        is_outage || waited > watch.patience()
+    }
+
+    fn has_slow_disk(&self, context: &DiskContext, voter: &Member) -> bool {
+        let service_time = |replica: ReplicaId| match replica == self.replica {
+            true => context.latency.worst_service_time(),
+            false => self.succession.service_time(replica),
+        };
+        let own: Duration = service_time(voter.replica);
+        let mut others = self
+            .members
+            .applied()
+            .data_voters()
+            .map(|other| service_time(other.replica));
+        own >= SERVICE_TIME_MIN && others.any(|other| !other.is_zero() && other <= own / SERVICE_TIME_RATIO)
+    }
+
+    /// Whether writes would have to wait for the voter to return, or to catch up. A new leader does not know yet how far it is.
+    fn is_away(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
+        if voter.replica != self.replica && !context.links.is_up(voter.disk) {
+            watch.is_returning = true;
+            return true;
+        }
+        let (matched, committed): (u64, u64) = (self.matched(voter.replica), self.node.raft.raft_log.committed);
+        let log: &GroupLog = self.node.store();
+        if matched == 0 || (!watch.is_returning && matched >= log.truncated()) {
+            return false;
+        }
+        let is_far: bool = matched < committed
+            && (matched < log.truncated()
+                || matched + (MESSAGES_IN_FLIGHT_MAX as u64) < committed
+                || log.bytes_after(matched).saturating_sub(log.bytes_after(committed)) > CLOSE_BYTES_MAX as u64 / 2);
+        // Until it acknowledges something, the outage goes on.
+        watch.is_returning = is_far
+            || watch
+                .waits_since
+                .is_some_and(|since| context.now.since(since) > PATIENCE_MIN);
+        is_far
+    }
+}

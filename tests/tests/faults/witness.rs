@@ -1,0 +1,127 @@
+//! Volumes with two replicas and a witness, on real engines and under a verified load.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::ledger::Ledger;
+use cairn_tests::load::Load;
+use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
+use serde_json::Value;
+
+use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
+
+/// The engine whose disk is in the witnesses' pool. The clients use it too, so that either data replica can be stopped.
+const WITNESS: usize = 2;
+
+fn options() -> ClusterOptions {
+    ClusterOptions {
+        disk_bytes: 1 << 30,
+        pools: vec!["default", "default", "witness"],
+        ..ClusterOptions::default()
+    }
+}
+
+fn start_load(cluster: &Cluster) -> Result<Load> {
+    let size: String = (BLOCKS * 4096).to_string();
+    let create: [&str; 7] = ["volume", "create", VOLUME, "--size", &size, "--replicas", "2"];
+    stalls::ok(|| cluster.cairn().args(create))?;
+    scene::healthy(cluster)?;
+    let ledger: Ledger = Ledger::new(1, 0, BLOCKS);
+    let load: Load = Load::start(&cluster.engines[WITNESS].nbd_tcp(), VOLUME, ledger, scene::plan())?;
+    scene::progresses(&load)?;
+    Ok(load)
+}
+
+fn members(volume: &Value, is_witness: bool) -> Vec<&Value> {
+    let all = volume["replicas"].as_array().into_iter().flatten();
+    all.filter(|own| (own["witness"] == true) == is_witness).collect()
+}
+
+fn await_witness(cluster: &Cluster, what: &str, holds: fn(u64) -> bool) -> Result<()> {
+    wait::until(what, TIMEOUT, || {
+        let volume: Value = cluster.volume(VOLUME)?;
+        let witness: &Value = members(&volume, true).pop().context("it has no witness")?;
+        ensure!(witness["allocated_bytes"].as_u64().is_some_and(holds), "{volume}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_witness_hands_over_the_writes_that_a_replica_missed_when_the_other_is_lost() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let load: Load = start_load(cluster)?;
+        let leader: usize = cluster.leader(VOLUME)?;
+        let follower: usize = 1 - leader;
+        cluster.engines[follower].kill()?;
+        scene::progresses(&load)?;
+        await_witness(cluster, "the witness stores what the replica lacks", |bytes| bytes > 0)?;
+        // From here on, only the witness has the last writes.
+        cluster.engines[leader].kill()?;
+        cluster.engines[follower].start()?;
+        scene::progresses(&load)?;
+        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        scene::read_back(cluster, follower, &mut ledger)?;
+
+        cluster.engines[leader].start()?;
+        scene::healthy(cluster)?;
+        await_witness(cluster, "the witness is empty", |bytes| bytes == 0)?;
+        cluster.engines[WITNESS].kill()?;
+        scene::read_back(cluster, leader, &mut ledger)
+    })
+}
+
+#[test]
+fn a_volume_in_use_changes_between_one_two_and_three_replicas_on_three_nodes() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        let load: Load = start_load(cluster)?;
+        for count in [3, 2, 1, 2] {
+            let text: String = count.to_string();
+            let volume: Value = cluster.json(&["volume", "replicas", VOLUME, "--count", &text, "--timeout", "60s"])?;
+            let shape: [usize; 2] = [false, true].map(|is_witness| members(&volume, is_witness).len());
+            ensure!(shape == [count, usize::from(count == 2)], "{volume}");
+            scene::healthy(cluster)?;
+            scene::progresses(&load)?;
+        }
+        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        let leader: usize = cluster.leader(VOLUME)?;
+        cluster.engines[leader].kill()?;
+        scene::read_back(cluster, (leader + 1) % 3, &mut ledger)
+    })
+}
+
+#[test]
+fn a_lost_data_replica_is_rebuilt_on_a_new_node() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let load: Load = start_load(cluster)?;
+        cluster.engines[0].kill()?;
+        scene::progresses(&load)?;
+        let new: usize = cluster.add_engine(&options())?;
+        let remove = || cluster.cairn_to(&[1]).args(["cluster", "remove", "a"]).ok();
+        wait::until("the node is removed", TIMEOUT, remove)?;
+        scene::healthy(cluster)?;
+        scene::settled(cluster, &[1, WITNESS, new])?;
+        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        await_witness(cluster, "the witness is empty", |bytes| bytes == 0)?;
+        cluster.engines[1].kill()?;
+        scene::read_back(cluster, new, &mut ledger)
+    })
+}
+
+#[test]
+fn a_witness_is_not_exported() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        scene::stop_clean(start_load(cluster)?)?;
+        cluster.engines[WITNESS].terminate(TIMEOUT)?;
+        let (engine, image): (_, PathBuf) = (&cluster.engines[WITNESS], cluster.dir().join("v.img"));
+        let export = cluster.cairn().args(["disk", "export", "--config"]);
+        let export = export.args([engine.config_path(), &engine.config.disks[0]]);
+        let refusal: String = format!("{:#}", export.arg(VOLUME).arg(&image).ok().err().context("it was")?);
+        ensure!(
+            refusal.contains("has only its witness") && refusal.contains("export it from a:"),
+            "{refusal}"
+        );
+        ensure!(!image.exists(), "an image was written");
+        Ok(())
+    })
+}
