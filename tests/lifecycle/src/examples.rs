@@ -37,6 +37,10 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, CopyCreate), (West, Round), (East, ForcePromote), (East, CopyDelete), (West, Round)]),
     ("an encrypted primary is not demoted in favour of an unencrypted standby",
         &[(West, CopyCreate), (West, Round), (East, Round), (West, DeleteNow), (West, CreateEncrypted), (West, CopySet), (West, Demote)]),
+    ("a volume with a witness is reverted, cloned, put to sleep and salvaged",
+        &[(East, CreateReplicated), (East, Write), (East, Snapshot), (East, Write), (East, Revert), (East, Clone), (East, Sleep), (East, Wake), (East, Salvage)]),
+    ("a volume gets a witness, moves, and comes back from the bin",
+        &[(East, Create), (East, Write), (East, Replicas), (East, Resize), (East, Move), (East, DeleteForce), (East, Undelete), (East, DiskExport)]),
 ];
 
 pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {
@@ -44,6 +48,8 @@ pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {
     let step = |(index, &(site, operation)): (u32, &(Site, Operation))| match operation {
         Write => Step::new(site, operation, "v", 7 * index),
         Clone => Step::new(site, operation, "v", 0).to("w"),
+        // With two replicas.
+        CreateReplicated | Replicas => Step::new(site, operation, "v", 5),
         // Without a lease, which a forced promotion would wait for.
         CopyCreate if example.contains(&(East, ForcePromote)) => Step::new(site, operation, "v", 1),
         _ => Step::new(site, operation, "v", 0),

@@ -224,9 +224,14 @@ impl Differences {
         };
         status(".size_bytes", &(volume.data.image.blocks * BLOCK), &shown["size_bytes"]);
         status(
-            ".replicas | length",
+            "[.replicas[] | select(.witness | not)] | length",
             &volume.replicas,
-            &items(&shown["replicas"]).count(),
+            &items(&shown["replicas"]).filter(|own| own["witness"] != true).count(),
+        );
+        status(
+            "[.replicas[] | select(.witness)] | length",
+            &usize::from(volume.replicas == 2),
+            &items(&shown["replicas"]).filter(|own| own["witness"] == true).count(),
         );
         status(
             ".encryption != null",

@@ -71,7 +71,7 @@ pub(crate) fn run(trial: &mut Trial, seed: u64) -> Result<()> {
         };
         if !is_in_state(trial)? {
             clear(trial)?;
-            reach(trial, state, site)?;
+            reach(trial, state, site, turn)?;
         }
         // Without something to name, these would be refused whatever the state.
         let preparation: &[Operation] = match operation {
@@ -91,7 +91,7 @@ pub(crate) fn run(trial: &mut Trial, seed: u64) -> Result<()> {
     clear(trial)
 }
 
-fn reach(trial: &mut Trial, state: State, site: Site) -> Result<()> {
+fn reach(trial: &mut Trial, state: State, site: Site, turn: usize) -> Result<()> {
     let source: Site = if matches!(state, State::Standby | State::MidRound) {
         site.other()
     } else {
@@ -103,7 +103,9 @@ fn reach(trial: &mut Trial, state: State, site: Site) -> Result<()> {
         State::Cloned => (Create, SPARE),
         _ => (Create, SUBJECT),
     };
-    trial.take(Step::new(source, create, first, NUMBER))?;
+    // Every other round through the operations, a replicated volume has a witness.
+    let has_witness: bool = create == CreateReplicated && turn / Operation::ALL.len().div_ceil(PER_SEED) % 2 == 1;
+    trial.take(Step::new(source, create, first, has_witness.into()))?;
     trial.take(Step::new(source, Write, first, 1))?;
     if first == SPARE {
         trial.take(Step::new(site, Clone, SPARE, NUMBER).to(SUBJECT))?;

@@ -56,14 +56,14 @@ macro_rules! operations {
 
 operations! {
     Create           2 "volume create {volume} --size 256KiB --replicas 1"
-    CreateReplicated 2 "volume create {volume} --size 256KiB --replicas 3"
+    CreateReplicated 2 "volume create {volume} --size 256KiB --replicas 3|2"
     CreateEncrypted  2 "volume create {volume} --size 256KiB --replicas 1 --encrypted"
     Clone            2 "volume clone {volume} {other} --wait"
     CloneSnapshot    2 "volume clone {volume}@{snapshot} {other}"
     Write           10 ""
     Trim             2 ""
     Resize           2 "volume resize {volume} --size 512KiB"
-    Replicas         2 "volume replicas {volume} --count 3|1"
+    Replicas         2 "volume replicas {volume} --count 3|1|2"
     Move             1 "volume move {volume} --from {node}"
     Salvage          1 "volume salvage {volume} --yes"
     Repair           1 "volume repair {volume} --from vault/{volume}@{backup}"
@@ -177,7 +177,12 @@ impl Step {
 
     /// Which of two values it takes.
     pub(crate) const fn side(&self) -> usize {
-        self.number as usize % 2
+        self.number as usize
+            % if matches!(self.operation, Operation::Replicas) {
+                3
+            } else {
+                2
+            }
     }
 
     pub(crate) const fn snapshot(&self) -> Name {

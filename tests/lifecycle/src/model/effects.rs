@@ -4,7 +4,7 @@ use super::bin::BinnedSnapshot;
 use super::{Cluster, Content, Data, Holder, Model, Origin, Volume};
 use crate::image::{self, Image, LARGE, SMALL};
 use crate::setting::{Setting, Settings};
-use crate::step::Operation::{self, *};
+use crate::step::Operation::*;
 use crate::step::{Name, Site, Step};
 
 pub(super) fn require(condition: bool) -> Option<()> {
@@ -12,10 +12,14 @@ pub(super) fn require(condition: bool) -> Option<()> {
 }
 
 /// The replica count and the encryption that a step creates a volume with.
-pub(super) fn wanted(operation: Operation) -> (usize, bool) {
+pub(super) fn wanted(step: &Step) -> (usize, bool) {
     (
-        if operation == CreateReplicated { 3 } else { 1 },
-        operation == CreateEncrypted,
+        if step.operation == CreateReplicated {
+            [3, 2][step.side()]
+        } else {
+            1
+        },
+        step.operation == CreateEncrypted,
     )
 }
 
@@ -101,7 +105,7 @@ impl Cluster {
     }
 
     fn create(&mut self, step: &Step) -> Option<()> {
-        let (replicas, is_encrypted): (usize, bool) = wanted(step.operation);
+        let (replicas, is_encrypted): (usize, bool) = wanted(step);
         if let Some(own) = self.volumes.get(step.volume) {
             return require(
                 (own.replicas, own.data.is_encrypted, own.data.image.blocks) == (replicas, is_encrypted, SMALL),
@@ -164,7 +168,7 @@ impl Volume {
         match step.operation {
             Write | Trim => self.write(step)?,
             Resize => self.data.image.blocks = LARGE,
-            Replicas => self.replicas = [3, 1][step.side()],
+            Replicas => self.replicas = [3, 1, 2][step.side()],
             FillLabels => self.data.has_full_labels = true,
             Attach => {
                 require(self.holder != Holder::Fence && !self.is_exported)?;

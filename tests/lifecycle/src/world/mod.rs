@@ -182,21 +182,25 @@ impl World {
         outcome
     }
 
-    /// The nodes that have a volume's replicas.
+    /// The nodes that have a volume's replicas, after that of its witness.
     fn nodes_of(&self, site: Site, volume: Name) -> Result<Vec<String>> {
         let listed: Value = self.ask(site, "volume list")?;
         let own = items(&listed["volumes"]).filter(|own| own["name"] == volume);
-        let replicas = own.flat_map(|own| items(&own["replicas"]));
+        let mut replicas: Vec<&Value> = own.flat_map(|own| items(&own["replicas"])).collect();
+        replicas.sort_by_key(|own| own["witness"] != true);
         Ok(replicas
+            .into_iter()
             .filter_map(|own| Some(own["node"].as_str()?.to_owned()))
             .collect())
     }
 
-    /// The index of an engine that has a replica of the step's volume, or else of the first.
+    /// The index of an engine that has the data of the step's volume, or else of the first.
     fn engine_of(&self, step: &Step) -> Result<usize> {
         let nodes: Vec<String> = self.nodes_of(step.site, step.volume)?;
         let mut engines = self.at(step.site).engines.iter();
-        Ok(engines.position(|own| nodes.contains(&own.config.name)).unwrap_or(0))
+        Ok(engines
+            .position(|own| nodes.last() == Some(&own.config.name))
+            .unwrap_or(0))
     }
 
     /// That engine's name.
