@@ -60,6 +60,9 @@ pub(crate) struct Options {
     /// rebuild and busy-rebuild, and, only if it is named, trial.
     #[arg(long, value_enum, conflicts_with_all = ["suite", "disk_mib", "state", "age_percent", "segment_mib", "docs", "seconds", "rounds", "load"])]
     profile: Option<Profile>,
+    /// With a profile, the replica count. With 2, the third node is a witness, and the section bulk is also run with three replicas.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=3), requires = "profile", conflicts_with_all = ["peers", "before"])]
+    replicas: u32,
     /// With a profile, measures the programs in this folder instead of building a release.
     #[arg(long, value_name = "DIR", requires = "profile")]
     bin_dir: Option<PathBuf>,

@@ -31,9 +31,39 @@ pub(crate) fn chart() -> PathBuf {
 
 /// The same with a chart of another release.
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
-    // Without a selector, the pool would claim the loop devices of other programs on this machine.
-    let devices: String = format!("claim=true,pools[0].spec.selector.models[0]={DISK_MODEL}");
-    install_with(cluster, chart, &devices, &set(values), cluster.running_nodes().len())
+    install_with(
+        cluster,
+        chart,
+        &spare_disks(),
+        &set(values),
+        cluster.running_nodes().len(),
+    )
+}
+
+/// Installs on two storage nodes and a third with only a directory for witnesses. The chart's class has two replicas.
+pub(crate) fn install_with_witness(cluster: &Cluster, values: &[&str]) -> Result<f64> {
+    let nodes: Vec<String> = cluster.running_nodes();
+    let (witness, storage): (&String, &[String]) = nodes.split_last().context("no node runs")?;
+    let own: [String; 3] = [
+        format!("pools[0].spec.selector.nodes={{{}}}", storage.join(",")),
+        format!("pools[1].name=witness,pools[1].spec.directory.size=1Gi,pools[1].spec.selector.nodes={{{witness}}}"),
+        "storageClasses[0].name=cairn,storageClasses[0].parameters.replicas=2".to_owned(),
+    ];
+    let flags: String = set(&[values, &own.each_ref().map(String::as_str)].concat());
+    install_with(cluster, &chart(), &spare_disks(), &flags, storage.len())
+}
+
+/// The replica count of the chart's class, which the classes of tests have too.
+pub(crate) fn replica_count(cluster: &Cluster) -> Result<String> {
+    kubectl(
+        cluster,
+        &["get", "storageclass", "cairn", "-o", "jsonpath={.parameters.replicas}"],
+    )
+}
+
+/// Without a selector, the pool would claim the loop devices of other programs on this machine.
+fn spare_disks() -> String {
+    format!("claim=true,pools[0].spec.selector.models[0]={DISK_MODEL}")
 }
 
 /// Installs with the manual's own pool, in a directory, and perhaps a file of values.

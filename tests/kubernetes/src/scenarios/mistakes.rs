@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use super::installation::{self, NAMESPACE};
 use super::typing::{apply, calmly, delete, kubectl};
 use crate::cluster::Cluster;
+use crate::scenarios::installation::replica_count;
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// How long a mistake has to do harm before it is taken back.
@@ -47,6 +48,7 @@ const TYPO: &str = "apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: typo}
 provisioner: csi.cairn.storage
+parameters: {replicas: 'COUNT'}
 mountOptions: [noatimee]
 ---
 apiVersion: v1
@@ -163,7 +165,7 @@ fn taint_node(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 
 /// The mount fails, and gives back what it took: once the option is right, another node gets the volume.
 fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    apply(cluster, "typo", TYPO)?;
+    apply(cluster, "typo", &TYPO.replace("COUNT", &replica_count(cluster)?))?;
     let nodes = cluster.running_nodes();
     apply(cluster, "typo-first", &pod_with_typo(&nodes[0]))?;
     calmly("the pod says why it does not start", TIMEOUT, || {

@@ -77,6 +77,15 @@ impl Recorders {
         Self::start_with(cluster, MANIFEST, &PODS)
     }
 
+    /// The same on volumes with two replicas and a witness.
+    pub(crate) fn start_with_witness(cluster: &Cluster) -> Result<Self> {
+        Self::start_with(
+            cluster,
+            &MANIFEST.replace(r#"replicas: "3""#, r#"replicas: "2""#),
+            &PODS,
+        )
+    }
+
     /// Other pods, which run the scripts of the ConfigMap `recorder`.
     pub(crate) fn start_with(cluster: &Cluster, manifest: &str, pods: &[&'static str]) -> Result<Self> {
         apply(cluster, "recorders", &[SCRIPTS, manifest].join("---\n"))?;

@@ -46,6 +46,17 @@ pub(super) enum Other {
     Undone,
 }
 
+/// Which events a cluster goes through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// Those that need neither much time nor spare machines.
+    Short,
+    /// All.
+    Long,
+    /// All that three nodes can go through, none of which can be retired.
+    Witness,
+}
+
 /// An event and a number for whatever there is to choose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry<T> {
@@ -84,17 +95,20 @@ const OTHERS: [(Other, u64); 14] = [
 ];
 
 /// The events of so many months. Those of the long form are drawn last, so a seed gives the others in the same order in both forms.
-pub(super) fn events(seed: u64, months: u64, is_long: bool) -> (Vec<Entry<Machine>>, Vec<Entry<Other>>) {
+pub(super) fn events(seed: u64, months: u64, form: Form) -> (Vec<Entry<Machine>>, Vec<Entry<Other>>) {
     let mut rng = Rng::new(seed);
     let mut machines: Vec<Entry<Machine>> = shuffled(&MACHINES, months, &mut rng);
     let mut others: Vec<Entry<Other>> = shuffled(&OTHERS, months, &mut rng);
-    if is_long {
+    if form != Form::Short {
         for entry in shuffled(&LONG, months, &mut rng) {
             machines.insert(rng.pick(machines.len() + 1), entry);
         }
         for entry in shuffled(&[(Other::Undone, accidents::COUNT as u64)], months, &mut rng) {
             others.insert(rng.pick(others.len() + 1), entry);
         }
+    }
+    if form == Form::Witness {
+        machines.retain(|entry| !matches!(entry.event, Machine::Removed | Machine::PoolUpgraded));
     }
     (machines, others)
 }
@@ -126,7 +140,7 @@ mod tests {
     #[test]
     fn a_long_year_has_every_provider_once_and_a_shutdown() {
         for seed in 0..20 {
-            let (machines, _) = events(seed, 12, true);
+            let (machines, _) = events(seed, 12, Form::Long);
             let upgrades = machines.iter().filter(|entry| entry.event == Machine::PoolUpgraded);
             let mut providers: Vec<usize> = upgrades.map(|entry| entry.draw % pool_upgrades::COUNT).collect();
             providers.sort_unstable();
@@ -137,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_year_has_everything_and_a_month_a_part_of_it() {
-        let (machines, others) = events(7, 12, false);
+        let (machines, others) = events(7, 12, Form::Short);
         assert_eq!(
             machines.len() as u64,
             MACHINES.iter().map(|(_, times)| times).sum::<u64>()
@@ -146,8 +160,8 @@ mod tests {
             let found = others.iter().filter(|entry| entry.event == event).count();
             assert_eq!(found as u64, times, "{event:?}");
         }
-        assert_eq!(events(7, 12, false), (machines, others), "a seed decides");
-        let months: usize = (0..120).map(|seed| events(seed, 1, false).1.len()).sum();
+        assert_eq!(events(7, 12, Form::Short), (machines, others), "a seed decides");
+        let months: usize = (0..120).map(|seed| events(seed, 1, Form::Short).1.len()).sum();
         let years = OTHERS.iter().map(|(_, times)| times).sum::<u64>() * 10;
         assert!((months as u64).abs_diff(years) < years / 10, "{months} and {years}");
     }

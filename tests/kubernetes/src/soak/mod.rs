@@ -33,7 +33,7 @@ use crate::cluster::throttle::Throttle;
 use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::{Hardware, NODES, faults, installation, plugin, stall, typing, volumes};
-use calendar::{Entry, Machine};
+use calendar::{Entry, Form, Machine};
 use release::Release;
 use report::Report;
 
@@ -63,6 +63,10 @@ pub(crate) struct Options {
     /// With `--months 0` the upgrade is all that happens.
     #[arg(long, num_args = 1..=2, value_names = ["REVISION|CHART", "IMAGE"])]
     since: Option<Vec<PathBuf>>,
+    /// Has two storage nodes and a witness node, and volumes with two replicas. No node can then be retired, so an autoscaler removes
+    /// none, and no provider upgrades the node pool.
+    #[arg(long, conflicts_with = "since")]
+    witness: bool,
     #[command(flatten)]
     throttle: Throttle,
     /// Writes the result for programs.
@@ -84,7 +88,11 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
             .then(crate::cluster::images::write_postgres)
             .transpose()?,
     );
-    let cluster = crate::scenarios::begin(dir, MACHINES, Hardware::SpareDisks, images)?;
+    let (machines, nodes, form): (u8, u8, Form) = match options.witness {
+        true => (3, 3, Form::Witness),
+        false => (MACHINES, NODES, Form::Long),
+    };
+    let cluster = crate::scenarios::begin(dir, machines, Hardware::SpareDisks, images)?;
     let mut report = Report::new(options.seed.unwrap_or_else(now), options.months);
     let result: Result<()> = (|| {
         if options.months > 0 {
@@ -94,9 +102,9 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
             Some(since) => name_earlier(&cluster, &since.chart, &archive)?,
             None => name_images(&cluster)?,
         }
-        let pool: NodePool<'_> = NodePool::new(&cluster, NODES.into())?;
+        let pool: NodePool<'_> = NodePool::new(&cluster, nodes.into())?;
         options.throttle.during(&cluster, || {
-            let recorders: Recorders = start(&cluster, since.as_ref(), &mut report)?;
+            let recorders: Recorders = start(&cluster, since.as_ref(), form, &mut report)?;
             if options.throttle.is_set() {
                 println!("{}", stall::describe(&cluster.commands().join("kubectl")));
             }
@@ -105,7 +113,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
                 None => Ok(()),
             };
             let lived: Result<()> = upgraded
-                .and_then(|()| live(&cluster, pool, &recorders, &mut report))
+                .and_then(|()| live(&cluster, pool, &recorders, form, &mut report))
                 .and_then(|()| progress::during("all records are read", |_| recorders.read_again(&cluster)));
             recorders.count(&mut report.counts);
             lived
@@ -126,17 +134,22 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
 }
 
 /// Installs today's release or an earlier one, and waits until the recorders write.
-fn start(cluster: &Cluster, since: Option<&Release>, report: &mut Report) -> Result<Recorders> {
+fn start(cluster: &Cluster, since: Option<&Release>, form: Form, report: &mut Report) -> Result<Recorders> {
     let began: Instant = Instant::now();
     let (chart, tag): (PathBuf, &str) = match since {
         Some(since) => (since.chart.clone(), EARLIER),
         None => (installation::chart(), TAGS[0]),
     };
-    progress::during("helm install", |_| {
-        installation::install_chart(cluster, &chart, &[&format!("image.tag={tag}")])
+    let values: [&str; 1] = [&format!("image.tag={tag}")];
+    progress::during("helm install", |_| match form {
+        Form::Witness => installation::install_with_witness(cluster, &values),
+        Form::Short | Form::Long => installation::install_chart(cluster, &chart, &values),
     })
     .inspect_err(|_| println!("{}", stall::describe(&cluster.commands().join("kubectl"))))?;
-    let recorders: Recorders = progress::during("four recorders", |_| Recorders::start(cluster))?;
+    let recorders: Recorders = progress::during("four recorders", |_| match form {
+        Form::Witness => Recorders::start_with_witness(cluster),
+        Form::Short | Form::Long => Recorders::start(cluster),
+    })?;
     report.start_s = began.elapsed().as_secs_f64();
     report.start_restarts = installation::restarts(cluster)?;
     println!(
@@ -150,7 +163,13 @@ fn start(cluster: &Cluster, since: Option<&Release>, report: &mut Report) -> Res
 pub(crate) fn live_shortly(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     name_images(cluster)?;
     let pool: NodePool<'_> = NodePool::new(cluster, cluster.nodes().len())?;
-    live(cluster, pool, recorders, &mut Report::new(SHORT.0, SHORT.1))
+    live(
+        cluster,
+        pool,
+        recorders,
+        Form::Short,
+        &mut Report::new(SHORT.0, SHORT.1),
+    )
 }
 
 fn now() -> u64 {
@@ -183,9 +202,8 @@ fn said(cluster: &Cluster, what: &str, chart: &Path, key: &str) -> Result<String
 }
 
 /// Lets the months of a report happen to a cluster, and sees that all is whole afterwards.
-fn live(cluster: &Cluster, pool: NodePool<'_>, recorders: &Recorders, report: &mut Report) -> Result<()> {
-    let has_spare_machines: bool = pool.nodes.len() < cluster.nodes().len();
-    let (machines, others) = calendar::events(report.seed, report.months, has_spare_machines);
+fn live(cluster: &Cluster, pool: NodePool<'_>, recorders: &Recorders, form: Form, report: &mut Report) -> Result<()> {
+    let (machines, others) = calendar::events(report.seed, report.months, form);
     report.planned = machines.len() + others.len();
     println!(
         "{} events; to have them again: --seed {} --months {}",

@@ -56,6 +56,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
 
     kube("kube-full", &["kube", "--scratch", "test"]),
     kube("kube-year", &["kube", "--scratch", "year"]),
+    kube("kube-year-witness", &["kube", "--scratch", "year", "--witness"]),
     tests(Part::Kernel, "migrations", "kernel", &["migration::"]).needs(&[Clients, VirtualMachines]).environment(&[("CAIRN_MIGRATIONS", "100")]),
     tests(Part::Nfs, "nfs-failovers", "nfs", &["failover::"])
         .needs(&[Clients, VirtualMachines, Ganesha]).environment(&[("CAIRN_FAILOVERS", "100"), ("CAIRN_FILESYSTEM", "ext4")]),
@@ -75,6 +76,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     form(Part::Sim, "sim-lost", Simulator(&["--lost", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-idle", Simulator(&["--idle", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-capped", Simulator(&["--capped", "--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-witness", Simulator(&["--witness", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-takeovers", Suite("cluster", 1)).filter(&["takeover::"]).environment(&[("CAIRN_TAKEOVER_SEEDS", "5000")]),
     form(Part::Mutants, "mutants", Simulator(&["--mutants"])),
 ];

@@ -1,6 +1,6 @@
 //! Bulk writers on one node: how much of the lowest cap they use, and what their leader sends.
 //!
-//! The clock runs until all three replicas have the data. Otherwise a leader could beat the cap by starving a follower.
+//! The clock runs until all replicas have the data. Otherwise a leader could beat the cap by starving a follower.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -44,7 +44,10 @@ pub(super) fn run(bed: &mut Testbed<'_>, rows: &mut Vec<Row>) -> Result<()> {
             Row::new(format!("{count} x {}", shape.name()), is_finished)
                 .with("client_mib_per_s", written_mib / acknowledged.as_secs_f64())
                 .with("mib_per_s", rate)
-                .with("unused_percent", bed.setup.profile.unused_percent(rate, 2))
+                .with(
+                    "unused_percent",
+                    bed.setup.profile.unused_percent(rate, bed.setup.replicas - 1),
+                )
                 .with(
                     "sent_per_written",
                     mib(bed.network.sent_by(CLIENT)? - before) / written_mib,

@@ -43,8 +43,11 @@ type Section = (&'static str, fn(&mut Testbed<'_>, &mut Vec<Row>) -> Result<()>)
 
 /// The section that only runs if it is named.
 const TRIAL: &str = "trial";
+const BULK: &str = "bulk";
+/// The same with three replicas, in a run with two.
+const BULK_OF_THREE: &str = "bulk-of-three";
 const SECTIONS: [Section; 6] = [
-    ("bulk", bulk::run),
+    (BULK, bulk::run),
     ("neighbour", neighbour::run),
     ("restart", restart::run),
     ("rebuild", rebuild::idle),
@@ -58,6 +61,10 @@ pub(super) fn run(profile: Profile, options: &Options) -> Result<()> {
     ensure!(
         !options.peers || profile == Profile::Lan,
         "--peers needs --profile lan: other systems get capped links, but no modelled disks"
+    );
+    ensure!(
+        options.replicas == 3 || !options.section.iter().any(|name| name == TRIAL),
+        "the section {TRIAL} has three replicas: leave out --replicas"
     );
     let setup: Setup = install(profile, options)?;
     let parent: PathBuf = options
@@ -74,6 +81,15 @@ pub(super) fn run(profile: Profile, options: &Options) -> Result<()> {
     println!("load average before: {:.2}", procfs::load_average()?);
     println!("logs: {}\n", dir.display());
     let mut outcomes: Vec<Outcome> = Vec::new();
+    if setup.has_witness() && sections.iter().any(|(name, _)| *name == BULK) {
+        let three: Setup = Setup {
+            replicas: 3,
+            ..setup.clone()
+        };
+        outcomes.push(measure(BULK_OF_THREE, System::Cairn, |rows| {
+            bulk::run(&mut Testbed::prepare(&three, dir.join(BULK_OF_THREE))?, rows)
+        }));
+    }
     for &(name, section) in &sections {
         outcomes.push(measure(name, System::Cairn, |rows| {
             section(&mut Testbed::prepare(&setup, dir.join(name))?, rows)
@@ -142,6 +158,7 @@ fn install(profile: Profile, options: &Options) -> Result<Setup> {
     }
     Ok(Setup {
         profile,
+        replicas: options.replicas,
         binaries,
         before,
     })

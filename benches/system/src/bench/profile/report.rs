@@ -4,6 +4,7 @@ use cairn_support::table;
 use serde_json::{Map, Value, json};
 
 use super::caps::Profile;
+use super::{BULK, BULK_OF_THREE};
 use crate::bench::report::System;
 
 /// Stands for a figure. A text cannot be mistaken for a small number, as `null` can.
@@ -130,6 +131,22 @@ struct Key {
     name: &'static str,
     value: Option<f64>,
     limit: f64,
+    /// The limit is a minimum, not a maximum.
+    is_minimum: bool,
+}
+
+/// The least ratio of the bulk rates with two replicas and with three.
+fn rate_over_three(two: &Outcome, three: &Outcome) -> Key {
+    let ratio = |(two, three): (&Row, &Row)| Some(two.figure("mib_per_s")? / three.figure("mib_per_s")?);
+    let least: Option<f64> = two.rows.iter().zip(&three.rows).filter_map(ratio).reduce(f64::min);
+    Key {
+        name: "rate_over_three_replicas",
+        value: least
+            .filter(|_| two.is_finished() && three.is_finished())
+            .map(|least| (least * 1e3).round() / 1e3),
+        limit: 1.7,
+        is_minimum: true,
+    }
 }
 
 /// The profile's keys, as far as their sections were run.
@@ -138,9 +155,10 @@ fn keys(profile: Profile, outcomes: &[Outcome]) -> Vec<Key> {
         .iter()
         .filter(|outcome| outcome.system == System::Cairn)
         .collect();
+    let of = |section: &str| own.iter().find(|outcome| outcome.section == section);
     let mut keys: Vec<Key> = Vec::new();
     for (name, _, section, figure, limit) in KEYS.into_iter().filter(|key| key.1 == profile) {
-        if let Some(outcome) = own.iter().find(|outcome| outcome.section == section) {
+        if let Some(outcome) = of(section) {
             let worst: Option<f64> = outcome
                 .rows
                 .iter()
@@ -149,9 +167,18 @@ fn keys(profile: Profile, outcomes: &[Outcome]) -> Vec<Key> {
             keys.push(Key {
                 name,
                 value: worst.filter(|_| outcome.is_finished()),
-                limit,
+                // With a witness, the leader sends one copy less.
+                limit: if name == "sent_per_written" && of(BULK_OF_THREE).is_some() {
+                    1.15
+                } else {
+                    limit
+                },
+                is_minimum: false,
             });
         }
+    }
+    if let Some((two, three)) = of(BULK).zip(of(BULK_OF_THREE)).filter(|_| profile == Profile::Lan) {
+        keys.push(rate_over_three(two, three));
     }
     let counts: Vec<f64> = own
         .iter()
@@ -164,6 +191,7 @@ fn keys(profile: Profile, outcomes: &[Outcome]) -> Vec<Key> {
             name: "needless_elections",
             value: is_complete.then(|| counts.iter().sum()),
             limit: 0.0,
+            is_minimum: false,
         });
     }
     keys
@@ -171,18 +199,24 @@ fn keys(profile: Profile, outcomes: &[Outcome]) -> Vec<Key> {
 
 pub(super) fn print_keys(profile: Profile, outcomes: &[Outcome]) {
     let cells = |key: &Key| {
-        let holds: bool = key.value.is_some_and(|value| value <= key.limit);
+        let holds: bool = key.value.is_some_and(|value| {
+            if key.is_minimum {
+                value >= key.limit
+            } else {
+                value <= key.limit
+            }
+        });
         vec![
             key.name.to_owned(),
             key.value
                 .map_or_else(|| UNFINISHED.to_owned(), |value| value.to_string()),
-            key.limit.to_string(),
+            format!("at {} {}", if key.is_minimum { "least" } else { "most" }, key.limit),
             if holds { "yes" } else { "NO" }.to_owned(),
         ]
     };
     let rows: Vec<Vec<String>> = keys(profile, outcomes).iter().map(cells).collect();
     if !rows.is_empty() {
-        table::print(&["key", "measured", "at most", "holds"], &rows);
+        table::print(&["key", "measured", "limit", "holds"], &rows);
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, stalls, wait};
 
 use super::caps::{DiskCaps, KIB, Profile};
 use super::disk::Disk;
@@ -19,13 +19,23 @@ use super::writer::{Shape, Writer};
 pub(super) const SETUP_LIMIT: Duration = Duration::from_secs(60);
 /// The data port is not listed, so it refuses links without TLS.
 const SETTINGS: &str = "allow_insecure_network = [\"control\", \"metrics\", \"nbd\"]\n";
+/// With two replicas, this node has the witnesses.
+const WITNESS: usize = 2;
 
 /// What a testbed is made of.
+#[derive(Clone)]
 pub(super) struct Setup {
     pub(super) profile: Profile,
+    pub(super) replicas: u32,
     pub(super) binaries: Binaries,
     /// The programs of an earlier release, which engines start with.
     pub(super) before: Option<Binaries>,
+}
+
+impl Setup {
+    pub(super) const fn has_witness(&self) -> bool {
+        self.replicas == 2
+    }
 }
 
 pub(super) struct Testbed<'a> {
@@ -50,6 +60,10 @@ impl<'a> Testbed<'a> {
             fabric: Some(Arc::clone(&network.fabric)),
             settings: SETTINGS,
             buffers: None,
+            pools: Vec::from_iter((0..NODES).map(|node| match setup.has_witness() && node == WITNESS {
+                true => "witness",
+                false => "default",
+            })),
             ..ClusterOptions::default()
         };
         let first: &Binaries = setup.before.as_ref().unwrap_or(&setup.binaries);
@@ -102,9 +116,18 @@ impl<'a> Testbed<'a> {
         for node in self.members {
             self.cluster.engines[node].wait_ready(SETUP_LIMIT)?;
         }
-        volumes
-            .iter()
-            .try_for_each(|name| self.cluster.create_volume(name, volume_bytes))
+        let (size, count): (String, String) = (volume_bytes.to_string(), self.setup.replicas.to_string());
+        for name in volumes {
+            let create: [&str; 7] = ["volume", "create", name, "--size", &size, "--replicas", &count];
+            stalls::ok(|| self.cluster.cairn().args(create))?;
+        }
+        self.settle()
+    }
+
+    /// The members that have the data.
+    fn data_members(&self) -> Vec<usize> {
+        let has_data = |node: &usize| !self.setup.has_witness() || *node != WITNESS;
+        self.members.into_iter().filter(has_data).collect()
     }
 
     /// Starts a cluster whose volumes are attached and led on the clients' node, which has the programs under test.
@@ -121,6 +144,11 @@ impl<'a> Testbed<'a> {
             ensure!(self.status.is_led_by_client()?, "another node leads a volume");
             Ok(())
         })?;
+        // The only data follower hands the meta group over when it stops.
+        if let (Err(_), &[_, follower]) = (self.follower(), self.data_members().as_slice()) {
+            self.stop(follower)?;
+            self.cluster.engines[follower].start()?;
+        }
         Ok(writers)
     }
 
@@ -160,7 +188,7 @@ impl<'a> Testbed<'a> {
     /// A member that leads nothing, so that its loss needs no election.
     pub(super) fn follower(&self) -> Result<usize> {
         let is_follower = |node: &usize| *node != CLIENT && self.status.leads_any(*node).is_ok_and(|leads| !leads);
-        self.members
+        self.data_members()
             .into_iter()
             .rfind(is_follower)
             .context("every node leads a group")
@@ -205,7 +233,7 @@ impl<'a> Testbed<'a> {
     /// Shuts down, and compares every replica with what was written. Reads by a client would only check the leader.
     pub(super) fn verify(&mut self, writers: &[Writer]) -> Result<()> {
         self.shut_down().context("the data was not verified")?;
-        for node in self.members {
+        for node in self.data_members() {
             for writer in writers {
                 let mut export: Child = self.export(node, &writer.volume).arg("-").start()?;
                 let image: ChildStdout = export.stdout.take().context("the export has no output")?;

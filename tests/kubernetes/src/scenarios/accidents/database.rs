@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::scenarios::installation::replica_count;
 use crate::scenarios::plugin::shell;
 use crate::scenarios::printed::run;
 use crate::scenarios::typing::{apply, patiently};
@@ -16,7 +17,7 @@ const CLASS: &str = "apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: cairn-points}
 provisioner: csi.cairn.storage
-parameters: {recoveryPoints: 'true'}
+parameters: {recoveryPoints: 'true', replicas: 'COUNT'}
 ";
 const BATCH: u32 = 100;
 
@@ -49,7 +50,7 @@ impl<'a> Database<'a> {
             "#!/bin/sh\nexec \"${0%/*}/../kubectl\" --as=tenant \"$@\"\n",
         )?;
         fs::set_permissions(tenant.join("kubectl"), fs::Permissions::from_mode(0o755))?;
-        apply(cluster, "points", CLASS)?;
+        apply(cluster, "points", &CLASS.replace("COUNT", &replica_count(cluster)?))?;
         let mut database: Self = Self {
             cluster,
             namespace: namespace.to_owned(),

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::scenarios::installation::NAMESPACE;
+use crate::scenarios::installation::replica_count;
 use crate::scenarios::plugin::shell;
 use crate::scenarios::printed::run;
 use crate::scenarios::typing::{apply, patiently};
@@ -246,6 +247,7 @@ fn intercepted(app: &App<'_>) -> Result<()> {
 /// It needs `undo.enabled`.
 pub(in crate::scenarios) fn prove(cluster: &Cluster) -> Result<()> {
     type Case = (&'static str, fn(&App<'_>) -> Result<()>);
+    let count: String = replica_count(cluster)?;
     let classes: [String; 3] = [
         ("points", "Delete", None),
         ("retained", "Retain", None),
@@ -254,7 +256,7 @@ pub(in crate::scenarios) fn prove(cluster: &Cluster) -> Result<()> {
     .map(|(name, policy, retention)| {
         let mut class: Value = json!({
             "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": format!("cairn-{name}")},
-            "provisioner": "csi.cairn.storage", "reclaimPolicy": policy, "parameters": {"recoveryPoints": "true"},
+            "provisioner": "csi.cairn.storage", "reclaimPolicy": policy, "parameters": {"recoveryPoints": "true", "replicas": count},
         });
         if let Some(retention) = retention {
             class["parameters"]["binRetention"] = json!(retention);
