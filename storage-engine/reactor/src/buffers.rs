@@ -4,6 +4,9 @@
 //! When the arena is exhausted, page-aligned heap memory is used up to a limit, beyond which frontends and peers must wait. Frontends
 //! are refused first, so that replication from peers can always drain. The core bounds its own use and is never refused.
 //!
+//! One payload may be larger than the frontends' whole share. What it has beyond that is added to the peers' limit: it is freed only
+//! after their acknowledgements have been received.
+//!
 //! Read data waits for as long as its client takes, so it may keep only half of the frontends' share. Beyond that it is copied out, or a
 //! few slow readers would lock out all writes and Raft messages.
 //!
@@ -56,6 +59,8 @@ struct Shared {
     buddy: Mutex<Buddy>,
     heap_bytes: AtomicUsize,
     heap_bytes_max: usize,
+    /// What frontends' payloads have beyond the frontends' share.
+    excess_bytes: AtomicUsize,
     /// Somebody waits for memory: the next buffer that comes back wakes the thread.
     starved: AtomicBool,
     /// The disk is stalled.
@@ -95,6 +100,7 @@ impl BufferPool {
                 buddy: Mutex::new(Buddy::new(pages)),
                 heap_bytes: AtomicUsize::new(0),
                 heap_bytes_max: bytes.get(),
+                excess_bytes: AtomicUsize::new(0),
                 starved: AtomicBool::new(false),
                 is_stalled: AtomicBool::new(false),
                 waker,
@@ -132,7 +138,18 @@ impl BufferPool {
             }
             None => (self.shared.heap_pages(pages), Place::Heap),
         };
+        let budget: usize = self.shared.length + self.shared.heap_bytes_max;
+        let excess_bytes: usize = match purpose {
+            BufferPurpose::Frontend | BufferPurpose::LightFrontend => {
+                length.saturating_sub(budget - budget / RESERVE_DIVISOR)
+            }
+            BufferPurpose::Peer | BufferPurpose::Core => 0,
+        };
+        if excess_bytes > 0 {
+            self.shared.excess_bytes.fetch_add(excess_bytes, Ordering::Relaxed);
+        }
         Some(PooledBuf {
+            excess_bytes,
             pool: Arc::clone(&self.shared),
             memory,
             pages,
@@ -154,7 +171,7 @@ impl BufferPool {
             << u8::from(self.shared.is_stalled.load(Ordering::Relaxed));
         let limit = match purpose {
             BufferPurpose::Core => return true,
-            BufferPurpose::Peer => budget,
+            BufferPurpose::Peer => budget + self.shared.excess_bytes.load(Ordering::Relaxed),
             BufferPurpose::LightFrontend => budget - budget / RESERVE_DIVISOR / 2,
             BufferPurpose::Frontend => budget - budget / RESERVE_DIVISOR,
         };
@@ -275,6 +292,7 @@ pub(crate) struct PooledBuf {
     memory: NonNull<u8>,
     pages: usize,
     length: usize,
+    excess_bytes: usize,
     place: Place,
 }
 
@@ -309,6 +327,9 @@ impl AsRef<[u8]> for PooledBuf {
 
 impl Drop for PooledBuf {
     fn drop(&mut self) {
+        if self.excess_bytes > 0 {
+            self.pool.excess_bytes.fetch_sub(self.excess_bytes, Ordering::Relaxed);
+        }
         self.pool.give_back(self.memory, self.pages, self.place);
     }
 }
@@ -325,6 +346,20 @@ mod tests {
             counters,
             waker,
         )
+    }
+
+    #[test]
+    fn a_payload_larger_than_the_budget_leaves_peers_their_reserve() {
+        let (pool, ..) = pool(1 << 20);
+        let large: PooledBuf = pool.allocate(4 << 20, BufferPurpose::Frontend).unwrap();
+        let reserve: PooledBuf = pool.allocate(512 << 10, BufferPurpose::Peer).unwrap();
+        assert!(pool.allocate(1, BufferPurpose::Peer).is_none());
+        drop(large);
+        assert!(
+            pool.allocate(2 << 20, BufferPurpose::Peer).is_none(),
+            "the limit stays raised"
+        );
+        drop(reserve);
     }
 
     #[test]
