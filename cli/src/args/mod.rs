@@ -505,7 +505,7 @@ mod tests {
             "cairn volume create v",
             "cairn volume create v --size 5000",
             "cairn volume create v --size 0",
-            "cairn volume create v --size 1GiB --replicas 2",
+            "cairn volume create v --size 1GiB --replicas 4",
             "cairn volume show",
             "cairn volume list --timeout soon",
             "cairn volume list --timeout 0s",

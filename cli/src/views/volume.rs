@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::limits::BURST_MS_DEFAULT;
+use cairn_api::spec::VolumeSpec;
 use cairn_api::status::MemberRole;
 use cairn_api::units::ByteSize;
 use cairn_api::{control, labels};
@@ -47,7 +48,7 @@ pub struct VolumeView {
     /// Writes wait, because one of its two replicas is missing and the witness is full.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub witness_full: bool,
-    /// It goes on without its second replica, and new writes have one copy.
+    /// It goes on without its second replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub one_copy: bool,
     /// The node whose replica leads, if one is known.
@@ -355,13 +356,20 @@ impl VolumeView {
         )
     }
 
+    /// What it does when its witness is full, if it has one.
+    fn witness_setting(&self) -> Option<&'static str> {
+        let is_alone: bool = VolumeSpec::from_labels(&self.labels).witness_full == Some(true);
+        let has_witness: bool = self.replicas.iter().any(|replica| replica.witness);
+        has_witness.then_some(if is_alone { "alone" } else { "wait" })
+    }
+
     fn health_in_words(&self) -> String {
         match (self.witness_full, self.one_copy) {
             (true, _) => format!(
                 "{}: a replica is missing and the witness is full, so writes wait",
                 self.health
             ),
-            (_, true) => format!("{}: new writes have only one copy", self.health),
+            (_, true) => format!("{}: only one replica has its data", self.health),
             _ => self.health.clone(),
         }
     }
@@ -503,6 +511,10 @@ impl View for VolumeView {
                 },
             ),
         ];
+        pairs.extend(
+            self.witness_setting()
+                .map(|setting| ("Witness full", setting.to_owned())),
+        );
         pairs.extend(self.lost.as_ref().map(|lost| ("Lost blocks", lost.summary())));
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
         pairs.extend(non_empty(&self.fenced_mounts.join(", ")).map(|nodes| ("Fenced mounts", nodes)));

@@ -207,7 +207,7 @@ fn replicas_waits_until_they_are_there() {
     fake.state().looks_until_ready = 2;
     replicas("v --count 3").ok();
     assert_eq!(fake.state().looks_until_ready, 0);
-    assert_eq!(replicas("v --count 2").code, 2);
+    assert_eq!(replicas("v --count 4").code, 2);
     assert_eq!(replicas("w --count 3").code, 3);
 }
 

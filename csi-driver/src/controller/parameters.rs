@@ -285,8 +285,8 @@ mod tests {
         .unwrap();
         assert_eq!(
             read.spec.to_string(),
-            "pool 'fast', replicas '1', spread 'strict', zones 'a,b', locality 'follow', encrypted 'true', key-name 'k', \
-             iops '5000', bandwidth '209715200', iops-per-gib '50,5000', bandwidth-per-gib '1048576,209715200', \
+            "pool 'fast', replicas '1', witness-full 'wait', spread 'strict', zones 'a,b', locality 'follow', encrypted 'true', \
+             key-name 'k', iops '5000', bandwidth '209715200', iops-per-gib '50,5000', bandwidth-per-gib '1048576,209715200', \
              sector-size '512', bin '0s', points 'true', tenant 'shop', cold-pool 'hdd', cold-after '14d', sleep-target 'vault', \
              sleep-after '60d'"
         );
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!((limits.iops, limits.bytes_per_s), (9000, 200 << 20));
         assert_eq!(
             attributes(&map(&[("encrypted", "true")])).unwrap_err().message(),
-            "the parameter 'encrypted' cannot be changed: pool, replicas, spread, iops, bandwidth, binRetention, recoveryPoints can"
+            "the parameter 'encrypted' cannot be changed: pool, replicas, witnessFull, spread, iops, bandwidth, binRetention, recoveryPoints can"
         );
     }
 
@@ -329,7 +329,7 @@ mod tests {
             (
                 "replica",
                 "3",
-                "does not exist: valid parameters are pool, replicas, spread",
+                "does not exist: valid parameters are pool, replicas, witnessFull, spread",
             ),
             ("tenant", "other", "does not exist"),
             ("replicas", "4", "parameter replicas is '4': a volume has 1, 2, 3 or 5"),

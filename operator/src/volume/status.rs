@@ -127,7 +127,7 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
             "Healthy",
             State::Bad,
             "OneCopy",
-            "its volume goes on without its second replica: new writes have one copy",
+            "its volume goes on without its second replica: only one has its data",
         ),
         Some(VolumeHealth::Degraded) => Finding::new(
             "Healthy",

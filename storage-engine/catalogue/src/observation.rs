@@ -8,6 +8,7 @@ use cairn_core::event::{GroupStatus, Member, Role};
 
 use crate::group::Group;
 use crate::rebuilds::RebuildProgress;
+use crate::steps::WITNESS_BEHIND_MAX;
 use crate::vote::Verdict;
 
 /// The trouble with a replica that answers and is behind.
@@ -110,7 +111,11 @@ impl ReplicaReport {
     /// From what its core says.
     pub fn of(status: &GroupStatus) -> Self {
         let is_behind = |(replica, matched): &&(ReplicaId, LogIndex)| {
-            let is_late = matched.get() < status.first.get().saturating_sub(1).max(1);
+            // A witness gets its entries in batches, and the log need not wait for that: a state without blocks replaces them.
+            let is_late: bool = match status.membership.is_witness(*replica) {
+                true => matched.get() == 0 || matched.get() + WITNESS_BEHIND_MAX < status.committed.get(),
+                false => matched.get() < status.first.get().saturating_sub(1).max(1),
+            };
             is_late || status.silent.contains(replica) || status.behind.contains(replica)
         };
         Self {

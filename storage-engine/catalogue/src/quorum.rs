@@ -56,8 +56,13 @@ pub(crate) fn loss(
                 voters.len() - missing.len(),
                 voters.len(),
             );
+            let what: &str = if voters.iter().any(Member::is_witness) {
+                "votes"
+            } else {
+                "replicas"
+            };
             format!(
-                "{name} would have {left} of {all} replicas{moving}: {}",
+                "{name} would have {left} of {all} {what}{moving}: {}",
                 missing.join(", ")
             )
         })

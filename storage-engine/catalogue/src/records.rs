@@ -223,6 +223,11 @@ impl VolumeRecord {
         self.replicas.iter().filter(|replica| replica.kind == MemberKind::Data)
     }
 
+    /// Whether it has a witness, and is not on its way to one replica.
+    pub fn relies_on_witness(&self) -> bool {
+        self.shape().witnesses > 0 && self.replicas_wanted() > 1
+    }
+
     /// How many replicas of each kind it has.
     pub fn shape(&self) -> Shape {
         let data: usize = self.data_replicas().count();

@@ -205,10 +205,11 @@ pub fn consequences(
         .iter()
         .filter(|one| others.contains(&one.member) && !one.is_discarded && one.recency() > survivor.recency());
     told.extend(newer.map(|one| {
-        format!(
-            "The replica on {} responds, and has later writes.",
-            catalogue.node_name(one.member.node)
-        )
+        let node: String = catalogue.node_name(one.member.node);
+        match one.member.is_witness() {
+            true => format!("The witness on {node} responds, and knows of later writes."),
+            false => format!("The replica on {node} responds, and has later writes."),
+        }
     }));
     let stopped = found
         .iter()

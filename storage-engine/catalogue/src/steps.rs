@@ -41,7 +41,7 @@ use crate::mutation::mutated;
 /// How far a learner's log may end behind what is committed for voters to be changed: writes may have to wait for that much.
 const BEHIND_MAX: u64 = 64;
 /// The same for a witness, which is sent its entries in batches, and without payload.
-const WITNESS_BEHIND_MAX: u64 = 2048;
+pub(crate) const WITNESS_BEHIND_MAX: u64 = 2048;
 
 /// What the leader does next.
 #[derive(Clone, PartialEq, Debug)]
@@ -81,7 +81,16 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     if let Some(lost) = lost_third(view, group, status) {
         return Some(change(status, MemberChange::Demote(lost)));
     }
-    let mut moves = group.changes.moves.iter();
+    // Beside a witness, another move may wait for a rebuild, and its step would be refused again and again.
+    let is_rebuild = |own: &&ReplicaMove| {
+        let is_lost = |member: &Member| group.members.contains(member) && view.is_given_up(member.disk);
+        group.members.iter().any(Member::is_witness) && own.leaving.iter().any(is_lost)
+    };
+    let moves = group.changes.moves.iter();
+    let mut moves = moves
+        .clone()
+        .filter(is_rebuild)
+        .chain(moves.filter(|own| !is_rebuild(own)));
     let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {
         // A silent voter goes before one that answers, without which the rest might have no quorum.
@@ -203,14 +212,21 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
         (true, None) => Step::Settle(joining, MoveStep::Joined),
         (true, Some(remove)) if is_second_copy(group, status, remove) => return None,
         (true, Some(remove)) => change(status, MemberChange::Remove(remove)),
-        // The only voter has nobody to hand over to before the promotion.
-        (false, Some(remove)) if members.voters.len() > 1 => Step::Change(Box::new(Command::SwapMember {
+        // The only voter with data has nobody to hand over to before the promotion.
+        (false, Some(remove)) if has_successor(status) => Step::Change(Box::new(Command::SwapMember {
             group: group.id,
             promote: joining,
             remove,
         })),
         (false, _) => change(status, MemberChange::Promote(joining)),
     })
+}
+
+/// Whether another voter could lead. Beside a witness, none may be left that answers.
+fn has_successor(status: &GroupStatus) -> bool {
+    let members: &Membership = &status.membership;
+    let mut others = members.data_voters().filter(|own| own.replica != status.replica);
+    others.any(|own| !members.has_voting_witness() || !status.silent.contains(&own.replica))
 }
 
 /// Whether the newcomer has, and all that come beside it if it takes nobody's place.

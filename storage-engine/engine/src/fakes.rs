@@ -23,6 +23,8 @@ use crate::disks::{
     CommandCallback, CommandResult, DiskBackend, DiskError, DiskLabel, DiskObserver, DiskStats, DiskThread,
 };
 
+const DONE: Result<CommandReply, CommandError> = Ok(CommandReply::Done);
+
 const SIZE_BYTES: u64 = 8 << 30;
 
 struct FakeDisk {
@@ -194,8 +196,7 @@ impl State {
             Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
             Command::Repair(..) | Command::SetIscsiVolumes(_) | Command::KeepSpareSegments(_) => Ok(CommandReply::Done),
-            Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
-            Command::SetAloneVolumes(_) | Command::SetJoinedReplicas(_) => Ok(CommandReply::Done),
+            Command::UpdateMembers { .. } | Command::UpdateVolume { .. } | Command::SetJoinedReplicas(_) => DONE,
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);
                 if leader.is_none_or(|leader| leader.disk != id) {
@@ -209,7 +210,7 @@ impl State {
                 self.tell(id, &command)
             }
             Command::Attach { .. } => Ok(CommandReply::Attached(Epoch(1))),
-            Command::Detach { .. } | Command::HandOver | Command::Scrub(_) => Ok(CommandReply::Done),
+            Command::Detach { .. } | Command::HandOver | Command::Scrub(_) | Command::SetAloneVolumes(_) => DONE,
             Command::ScrubStatus => Ok(CommandReply::Scrub(ScrubStatus {
                 running: None,
                 bytes_per_s: 8 << 20,

@@ -109,6 +109,46 @@ fn a_lost_data_replica_is_rebuilt_on_a_new_node() -> Result<()> {
 }
 
 #[test]
+fn the_only_reachable_replica_moves_and_the_lost_one_is_rebuilt() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        let mut ledger: Ledger = scene::stop_clean(start_load(cluster)?)?.ledger;
+        let new: [usize; 2] = [cluster.add_engine(&options())?, cluster.add_engine(&options())?];
+        cluster.engines[0].kill()?;
+        let run = |line: &str| wait::until(line, TIMEOUT, || cluster.cairn_to(&[1]).args(line.split(' ')).ok());
+        run("volume move v --from b --to d --no-wait")?;
+        run("cluster remove a")?;
+        scene::settled(cluster, &[1, WITNESS, new[0], new[1]])?;
+        scene::healthy(cluster)?;
+        scene::read_back(cluster, new[0], &mut ledger)
+    })
+}
+
+#[test]
+fn a_cancelled_third_replica_leaves_two_and_their_witness() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        scene::stop_clean(start_load(cluster)?)?;
+        let new: usize = cluster.add_engine(&options())?;
+        for line in [
+            "cluster rebuilds --pause",
+            "volume replicas v --count 3 --no-wait",
+            "volume move v --cancel",
+            "cluster rebuilds --resume",
+        ] {
+            stalls::ok(|| cluster.cairn().args(line.split(' ')))?;
+        }
+        scene::settled(cluster, &[0, 1, WITNESS, new])?;
+        scene::healthy(cluster)?;
+        let volume: Value = cluster.volume(VOLUME)?;
+        let explained: String = cluster.cairn().args(["volume", "explain", VOLUME]).ok()?.stdout;
+        ensure!(
+            members(&volume, false).len() == 2 && !explained.contains("of 3 replicas"),
+            "{volume} {explained}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn a_witness_is_not_exported() -> Result<()> {
     with_fresh(&options(), |cluster| {
         scene::stop_clean(start_load(cluster)?)?;

@@ -55,7 +55,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 74),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 76),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(1300)).needs(&[Need::Clients]).quick(),

@@ -7,7 +7,7 @@ use super::{Inheritance, Mutability, PLACEMENTS, SETTINGS, VolumeSpec};
 /// A value other than the default for each setting.
 const CHOSEN: &str = "size=1Gi pool=fast replicas=5 spread=strict zones=b,a locality=follow encrypted=true key-name=k \
     iops=500 bandwidth=2Mi burst=2s iops-per-gib=50,3000 bandwidth-per-gib=1Mi sector-size=512 bin=7d points=on tenant=shop \
-    cold-pool=hdd cold-after=14d sleep-target=vault sleep-after=90m label:team=red";
+    cold-pool=hdd cold-after=14d sleep-target=vault sleep-after=90m witness-full=alone label:team=red";
 
 fn parse(words: &str) -> Result<VolumeSpec, String> {
     VolumeSpec::parse(words.split_whitespace().filter_map(|word| word.split_once('=')))
@@ -30,7 +30,8 @@ fn settings_are_kept_in_the_labels_that_released_drivers_read() {
     let pairs: Vec<String> = stored.iter().map(|(key, value)| format!("{key}={value}")).collect();
     assert_eq!(
         pairs.join(" "),
-        "cairn.storage/bandwidth-per-gib=1048576 cairn.storage/iops-per-gib=50,3000 cairn.storage/sector-size=512 team=red"
+        "cairn.storage/bandwidth-per-gib=1048576 cairn.storage/iops-per-gib=50,3000 cairn.storage/sector-size=512 \
+         cairn.storage/witness-full=alone team=red"
     );
     assert_eq!(VolumeSpec::from_labels(&stored).stored_labels(), stored);
     assert!(VolumeSpec::defaults().stored_labels().values().all(String::is_empty));

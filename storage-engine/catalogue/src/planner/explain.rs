@@ -12,7 +12,7 @@ use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::Candidate;
 use crate::member_changes::Replacement;
-use crate::observation::{CATCHING_UP, Observation};
+use crate::observation::{CATCHING_UP, Observation, ReplicaRole};
 use crate::quorum;
 use crate::rebuilds::RebuildProgress;
 use crate::shape::Shape;
@@ -104,10 +104,19 @@ impl Planner {
             .filter(|member| seen.trouble(group, member).is_none());
         let counting: Vec<String> = counting.map(|member| catalogue.node_name(member.node)).collect();
         let needed: usize = group.members.len() / 2 + 1;
+        let witnesses: Vec<&Member> = group.members.iter().filter(|member| member.is_witness()).collect();
+        let is_demoted = |own: &&Member| {
+            seen.replicas
+                .get(&own.replica)
+                .is_some_and(|it| it.role == ReplicaRole::Learner)
+        };
+        let is_alone: bool = seen.leader(group).is_some() && witnesses.iter().any(is_demoted);
         let mut explanation: Explanation = Explanation {
             replicas: group.members.iter().map(replica).collect(),
             plan: self.intention(&targets, group),
             writes: match counting.len().checked_sub(needed) {
+                None if is_alone => format!("need only {}, and have one copy", counting.join(" and ")),
+                Some(1..) if !witnesses.is_empty() => "need both replicas, or one and the witness".to_owned(),
                 None => format!(
                     "wait until {needed} of {} replicas answer and are up to date",
                     group.members.len()

@@ -8,6 +8,7 @@ use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::{self, admission};
+use cairn_catalogue::shape::{Shape, WITNESS_COUNT};
 use cairn_catalogue::{Catalogue, Command, Group, MaintenanceCommand, PlacementCommand, PolicyChange, VolumeRecord};
 use tokio::sync::MutexGuard;
 use tonic::Status;
@@ -135,8 +136,12 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
             .await?;
     }
     // The largest count that the present members fulfil.
-    let reached: usize = group.members.len().saturating_sub(1) | 1;
-    let is_raised: bool = group.changes.moves.is_empty() && volume.replicas_wanted() > group.members.len();
+    let shape: Shape = Shape::of(&group.members);
+    let reached: usize = match shape.witnesses {
+        0 => shape.data.saturating_sub(1) | 1,
+        _ => WITNESS_COUNT,
+    };
+    let is_raised: bool = group.changes.moves.is_empty() && volume.replicas_wanted() > shape.data;
     if is_raised || group.changes.moves.iter().any(|own| group.is_addition(own)) {
         return if is_pool_move {
             Ok(())

@@ -110,7 +110,31 @@ async fn replicas_left(
         found.extend(left.replicas);
         holders = left.nodes;
     }
+    discount_useless_witness(engine, catalogue, volume, &mut found).await;
     Ok(found)
+}
+
+/// A witness makes no quorum with a replica that has no space for its writes.
+async fn discount_useless_witness(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    found: &mut [Remains],
+) {
+    if volume.shape().witnesses == 0 {
+        return;
+    }
+    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    let mut data = volume
+        .data_replicas()
+        .filter_map(|own| seen.replicas.get(&own.id))
+        .peekable();
+    if data.peek().is_some() && data.all(|status| status.lacking_bytes > 0) {
+        let witnesses = found
+            .iter_mut()
+            .filter(|own| own.spec.group == volume.group && own.member.is_witness());
+        witnesses.for_each(|own| own.is_discarded = true);
+    }
 }
 
 /// What [`salvage::consequences`] does not know: the survivor's present state, and the snapshots that are cancelled here.
@@ -127,6 +151,13 @@ async fn further_consequences(
     if status.is_some_and(|status| status.catch_up.is_some()) {
         told.push(format!(
             "The replica on {node} was catching up. It goes back to its state before that, and may be far behind."
+        ));
+    }
+    if let Some(status) = status.filter(|status| status.lacking_bytes > 0 && volume.shape().witnesses > 0) {
+        told.push(format!(
+            "The witness has later writes, for which the replica on {node} lacks {}. To keep them, free so much on its disk, or \
+             enlarge that, instead of salvaging.",
+            ByteSize(status.lacking_bytes)
         ));
     }
     if let Some(lost) = status.and_then(|status| status.lost.as_ref()) {

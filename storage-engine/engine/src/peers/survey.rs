@@ -530,7 +530,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         message.served_bytes = status.size_bytes;
         message.rebuilds = rebuilds(&message, status);
         message.writes_slowed = status.slowing_writes;
-        (message.witness_full, message.one_copy) = (status.witness_full, status.one_copy);
+        (message.witness_full, message.one_copy) = (status.witness_full, status.one_copy && volume.relies_on_witness());
         message.lost = status
             .lost
             .as_ref()

@@ -69,7 +69,7 @@ async fn a_replica_is_where_it_has_to_be_and_others_come_and_go() {
         (0..3).filter(|number| gone(*number)).count() == 2
     })
     .await;
-    let refused = bench.set_replicas(0, "v", 2).await.unwrap_err();
+    let refused = bench.set_replicas(0, "v", 4).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let refused = bench.set_replicas(0, "v", 5).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);

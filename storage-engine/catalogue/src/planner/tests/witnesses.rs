@@ -10,6 +10,7 @@ const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
 impl Scene {
     fn reach_count(&mut self, count: u32) {
+        self.made();
         self.set_count(VOLUME, count);
         self.settle();
     }

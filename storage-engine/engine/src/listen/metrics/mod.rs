@@ -14,6 +14,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use cairn_api::ids::{DiskId, GroupId};
+use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Role};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
@@ -68,12 +69,17 @@ async fn ask_volumes(engine: &Engine) {
     engine.metrics.witnesses_told(stored);
     let led =
         (groups.into_iter()).filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
+    let view: Arc<Catalogue> = engine.meta.view();
     let space = |(_, status): (DiskId, GroupStatus)| {
         let space = VolumeSpace {
             size_blocks: status.size_blocks,
             space: status.space,
             is_witness_full: status.is_witness_full,
-            has_one_copy: status.has_one_copy(),
+            has_one_copy: status.has_one_copy()
+                && view
+                    .volumes
+                    .get(&status.spec.group)
+                    .is_some_and(VolumeRecord::relies_on_witness),
             lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
             recovery_window_s: status
                 .history
