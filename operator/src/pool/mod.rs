@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::{self, Pool};
+use cairn_api::labels::WITNESS_POOL;
 use futures::StreamExt;
 use futures::future::join_all;
 use kube::ResourceExt;
@@ -50,6 +51,8 @@ struct Applied {
     refused: Vec<String>,
     /// What the engines say of the pool.
     pool: Option<Pool>,
+    /// The nodes that it needs, if that is fewer than the cluster's members because of witnesses.
+    nodes_needed: Option<u32>,
 }
 
 /// Runs until it is dropped.
@@ -140,20 +143,33 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
             Err(failure) => applied.refused.push(failure.what),
         }
     }
-    applied.pool = ask(context, name, seen).await;
+    let mut pools: Vec<Pool> = ask(context, seen, if seen.members < 3 { 1 } else { 3 }).await;
+    applied.nodes_needed = nodes_beside_witnesses(name, &pools);
+    if let Some(replicas) = applied.nodes_needed {
+        pools = ask(context, seen, replicas).await;
+    }
+    applied.pool = pools.into_iter().find(|pool| pool.name == name);
     applied
 }
 
-/// What the engines say of the pool, and of volumes with as many replicas as it has room for. Several are asked at once: one of them may
-/// have just died.
-async fn ask(context: &Context, name: &str, seen: &ObservedPool) -> Option<Pool> {
+/// One node is enough for the witnesses' pool, and two for another one beside it.
+fn nodes_beside_witnesses(name: &str, pools: &[Pool]) -> Option<u32> {
+    let nodes = |name: &str| pools.iter().find(|pool| pool.name == name).map_or(0, |pool| pool.nodes);
+    match name {
+        WITNESS_POOL => Some(1),
+        _ => (nodes(name) == 2 && nodes(WITNESS_POOL) > 0).then_some(2),
+    }
+}
+
+/// What the engines say of the pools, and of volumes with so many replicas. Several are asked at once: one of them may have just died.
+async fn ask(context: &Context, seen: &ObservedPool, replicas: u32) -> Vec<Pool> {
     let serves = |status: &&StorageNodeStatus| {
         let mut conditions = status.conditions.iter();
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
     };
     let serving = seen.nodes.iter().filter_map(|node| node.status.as_ref()).filter(serves);
     let request = control::ListPoolsRequest {
-        replicas: if seen.members < 3 { 1 } else { 3 },
+        replicas,
         near: String::new(),
     };
     let questions = serving.take(ASKED_MAX).map(async |status| {
@@ -168,8 +184,8 @@ async fn ask(context: &Context, name: &str, seen: &ObservedPool) -> Option<Pool>
             })
             .await
     });
-    let pools = join_all(questions).await.into_iter().flatten().next()?;
-    pools.into_iter().find(|pool| pool.name == name)
+    let mut answers = join_all(questions).await.into_iter().flatten();
+    answers.next().unwrap_or_default()
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]

@@ -180,16 +180,17 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
             "the engines know no such pool yet; `kubectl describe storagecluster cairn` says what they wait for";
         return Finding::new(about, State::Underway, "WaitingForCluster", message);
     };
-    if i64::from(pool.nodes) < seen.members {
+    let needed: i64 = applied.nodes_needed.map_or(seen.members, i64::from);
+    if i64::from(pool.nodes) < needed {
         let message = format!(
             "{} of {} nodes have a disk in it, {} disks in all: volumes keep each replica on another node",
             pool.nodes,
-            seen.members,
+            needed,
             plan.disks.len()
         );
         return Finding::new(about, State::Underway, "TooFewNodes", message);
     }
-    if pool.largest_volume_bytes == 0 && i64::from(pool.nodes_with_room) >= seen.members {
+    if pool.largest_volume_bytes == 0 && i64::from(pool.nodes_with_room) >= needed {
         let message = format!(
             "volumes are provisioned with {} of {}, replicas included, and {} are used: more volumes can be created unless there is an overcommit limit, and writes fail once the disks are full. Add disks before that",
             ByteSize(pool.promised_bytes),
@@ -206,7 +207,12 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
             "no volume fits: add disks, or delete volumes",
         );
     }
-    let message = format!("volumes of up to {} fit", ByteSize(pool.largest_volume_bytes));
+    let largest: ByteSize = ByteSize(pool.largest_volume_bytes);
+    let message: String = match applied.nodes_needed {
+        Some(1) => format!("witnesses can store up to {largest}"),
+        Some(_) => format!("volumes with two replicas of up to {largest} fit"),
+        None => format!("volumes of up to {largest} fit"),
+    };
     Finding::new(about, State::Good, "Usable", message)
 }
 
@@ -228,6 +234,32 @@ mod tests {
         };
         let findings = findings(&seen, plan, &applied);
         [findings[0].reason, findings[1].reason]
+    }
+
+    #[test]
+    fn two_nodes_are_enough_beside_a_pool_for_witnesses() {
+        let pool = |name: &str, nodes: u32| Pool {
+            name: name.to_owned(),
+            nodes,
+            largest_volume_bytes: 1 << 30,
+            ..Pool::default()
+        };
+        let seen: ObservedPool = ObservedPool {
+            nodes: Vec::new(),
+            members: 3,
+        };
+        let reason = |pools: &[Pool]| {
+            let applied: Applied = Applied {
+                pool: Some(pools[0].clone()),
+                nodes_needed: crate::pool::nodes_beside_witnesses(&pools[0].name, pools),
+                ..Applied::default()
+            };
+            usable(&seen, &Plan::default(), &applied).reason
+        };
+        assert_eq!(reason(&[pool("default", 2), pool("witness", 1)]), "Usable");
+        assert_eq!(reason(&[pool("witness", 1)]), "Usable");
+        assert_eq!(reason(&[pool("default", 2), pool("hdd", 1)]), "TooFewNodes");
+        assert_eq!(reason(&[pool("default", 1), pool("witness", 1)]), "TooFewNodes");
     }
 
     #[test]

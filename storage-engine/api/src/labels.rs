@@ -1,5 +1,8 @@
 //! Labels of volumes, and other names, that several programs know.
 
+/// Witnesses prefer the disks of this pool to those of their volume's.
+pub const WITNESS_POOL: &str = "witness";
+
 /// NAMESPACE/NAME of the claim that has the volume, or had it last.
 pub const CLAIM: &str = "cairn.storage/claim";
 /// The StorageClass of that claim.

@@ -3,12 +3,11 @@
 //! No command names a member's kind. A new member gets the kind that its volume lacks for its count, and a successor that of the member
 //! which it replaces. So the commands keep their encoding, and all that an engine needs is `Feature::Witness`.
 
+pub use cairn_api::labels::WITNESS_POOL;
 use cairn_core::event::{Member, MemberKind};
 
 /// The replica count that comes with a witness.
 pub const WITNESS_COUNT: usize = 2;
-/// Witnesses prefer the disks of this pool to those of their volume's.
-pub const WITNESS_POOL: &str = "witness";
 
 /// How many members of each kind a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
