@@ -80,6 +80,13 @@ impl Succession {
             .map_or(Duration::ZERO, |fitness| fitness.service_time)
     }
 
+    /// The longest that an operation has lately waited on a follower's disk; zero if unknown.
+    pub(super) fn recent_wait(&self, replica: ReplicaId) -> Duration {
+        self.fitness
+            .get(&replica)
+            .map_or(Duration::ZERO, |fitness| fitness.recent_wait)
+    }
+
     /// Whether a follower has said that it would take over.
     pub(super) fn is_willing(&self, replica: ReplicaId) -> bool {
         self.fitness.get(&replica).is_some_and(|fitness| !fitness.avoids)
@@ -236,7 +243,7 @@ impl Group {
         let skips: bool = context.latency.are_writes_hung(context.now)
             || (context.latency.is_stalled(context.now) && is_early)
             || self.reach.abstains(context.now)
-            || (self.map.is_witness() && !self.witnessing.is_needed(context.now));
+            || (self.map.is_witness() && self.witnessing.skips_campaign(context.now));
         self.succession.campaigns_skipped = if skips && is_early {
             self.succession.campaigns_skipped + 1
         } else {

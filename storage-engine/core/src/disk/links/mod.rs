@@ -69,6 +69,11 @@ impl Links {
         self.up.contains_key(&disk)
     }
 
+    /// The bytes of all groups' appends that a peer has not acknowledged.
+    pub(crate) fn appended_bytes(&self, disk: DiskId) -> usize {
+        self.up.get(&disk).map_or(0, |link| link.appended_bytes)
+    }
+
     pub(crate) fn accepted(&mut self, disk: DiskId, now: Timestamp) {
         self.accepted.insert(disk, now);
     }

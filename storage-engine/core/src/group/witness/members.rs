@@ -6,6 +6,9 @@
 //! took effect. So **a change after which a witness votes beside exactly two data voters needs both to have acknowledged everything
 //! that was committed by then**. With three data voters no rule is needed, since two of them have each such entry.
 //!
+//! While a witness is being replaced, two vote, and a quorum needs both if a data voter fails. If one of them lags then, it is sent a
+//! state without blocks that the other has acknowledged, although that may not be mirrored. The rule above keeps the other until it is.
+//!
 //! # One copy
 //! A data voter is demoted if the witness is full and the volume may go on alone, or if that voter asks for it because it has to
 //! discard its state. A full witness beside a single data voter protects nothing, and is demoted too. The leader promotes both again as
@@ -28,11 +31,7 @@ impl Group {
         };
         let mut after: Membership = self.members.applied().clone();
         after.apply(LogIndex(0), change);
-        // One witness less relies on nothing new.
-        let is_witness_gone: bool =
-            self.members.applied().is_witness(change.replica()) && !after.is_voter(change.replica());
         if after.voters == self.members.applied().voters
-            || is_witness_gone
             || !after.has_voting_witness()
             || after.data_voters().count() != 2
             || mutated!(context.seeded, MirroredOmitsNewReplica)
@@ -49,6 +48,20 @@ impl Group {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Whether a voting witness may skip the entries up to `index`, because another one has them. That one then has to stay.
+    pub(in crate::group) fn is_left_to_other_witness(&mut self, witness: ReplicaId, index: u64) -> bool {
+        let members: &Membership = self.members.applied();
+        let mut others = members
+            .voters
+            .iter()
+            .filter(|own| own.is_witness() && own.replica != witness);
+        let is_left: bool = members.is_voter(witness) && others.any(|own| self.matched(own.replica) >= index);
+        if let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| is_left) {
+            mirroring.settled = mirroring.settled.max(index);
+        }
+        is_left
     }
 
     /// A change is applied, and raft-rs is about to count by the new members.

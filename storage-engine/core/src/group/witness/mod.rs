@@ -9,8 +9,9 @@
 //! *mirrored entry*, and one of the two has the rest. [`lead`] keeps the invariant while the members stay, and [`members`] while they
 //! change. [`watch`] decides when the witness gets payload, which is only a matter of speed.
 //!
-//! This file is the witness's own side. It never serves a client. It campaigns only after it has refused a vote because its log is
-//! longer, which means that it may have writes that the candidate lacks. As the leader it sends those, from its log or as
+//! This file is the witness's own side. It never serves a client. It campaigns after it has refused a vote because its log is
+//! longer, which means that it may have writes that the candidate lacks. Otherwise it does so only after long without a leader: the
+//! data voter that is left may not know yet that this witness votes. As the leader it sends those, from its log or as
 //! [changes](crate::map), and transfers leadership as soon as a data voter is close.
 
 mod lead;
@@ -33,6 +34,8 @@ use crate::time::Timestamp;
 pub(super) const WITNESS_LAG_MAX: u64 = 4096;
 /// Election timeouts for which a refused vote lets a witness campaign.
 const NEEDED_TIMEOUTS: u32 = 3;
+/// Otherwise it lets so many pass without a leader.
+const SKIPPED_TIMEOUTS: u32 = 3;
 /// For so long a data replica asks to be demoted. Its leader repeats the offer that causes it every second.
 const ASKS_FOR: Duration = Duration::from_secs(3);
 
@@ -45,6 +48,8 @@ pub(super) struct Witnessing {
     told: Option<EntryId>,
     /// On a witness: until then it may campaign.
     needed_until: Timestamp,
+    /// On a witness: election timeouts since it last heard from a leader.
+    timeouts: u32,
     /// On a data replica: until then it asks to be demoted.
     asks_until: Timestamp,
 }
@@ -56,11 +61,17 @@ impl Witnessing {
     }
 
     pub(super) fn stop_leading(&mut self) {
-        (self.mirroring, self.needed_until) = (None, Timestamp::default());
+        (self.mirroring, self.needed_until, self.timeouts) = (None, Timestamp::default(), 0);
     }
 
-    pub(super) fn is_needed(&self, now: Timestamp) -> bool {
+    fn is_needed(&self, now: Timestamp) -> bool {
         now < self.needed_until
+    }
+
+    /// A witness's election timeout ends. Returns whether it leaves the campaign to the data voters.
+    pub(super) fn skips_campaign(&mut self, now: Timestamp) -> bool {
+        self.timeouts = self.timeouts.saturating_add(1);
+        !self.is_needed(now) && self.timeouts <= SKIPPED_TIMEOUTS
     }
 
     /// The replica has no space to catch up unless it discards its state.
@@ -90,6 +101,7 @@ impl Group {
                 false => wire.reject_hint,
             };
             let term: Term = wire.commit_term;
+            self.witnessing.timeouts = 0;
             self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! A fixed delay cannot tell the last case. On a saturated link a healthy commit takes hundreds of milliseconds, and payload for the
 //! witness would halve that link's throughput. So the leader measures the time *between* a voter's acknowledgements, and waits twice as
-//! long as the longest recent one. A disk that is much slower than the other's gets no such allowance. The leader's own disk is watched
-//! in the same way.
+//! long as the longest recent one. A pause on an idle link, or of a disk that is much slower than the other's, earns no such allowance.
+//! The leader's own disk is watched in the same way.
 //!
 //! After a short pause, payload stops with the voter's next acknowledgement, and writes wait for what it has missed. Otherwise the two
 //! followers could share a full link for ever. Only after an outage does it go on until the voter is near.
@@ -23,6 +23,8 @@ use crate::time::Timestamp;
 /// With a tick of 50 ms, the shorter one stalls a write for at most 80 ms.
 const PATIENCE_MIN: Duration = Duration::from_millis(30);
 const PATIENCE_MAX: Duration = Duration::from_millis(500);
+/// With less in flight, a link does not explain a pause.
+const BUSY_BYTES_MIN: usize = 2 << 20;
 /// Each acknowledgement takes this part off the longest pause, as a divisor.
 const DECAY: u32 = 64;
 
@@ -53,15 +55,16 @@ impl Watch {
         (self.pause * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
     }
 
-    /// The voter has the log up to `matched` of `last`. Returns for how long it has made no progress.
-    fn observe(&mut self, matched: u64, last: u64, now: Timestamp) -> Duration {
+    /// The voter has the log up to `matched` of `last`. Returns for how long it has made no progress. No pause counts as longer than
+    /// `explained`.
+    fn observe(&mut self, matched: u64, last: u64, now: Timestamp, explained: Duration) -> Duration {
         if matched > std::mem::replace(&mut self.matched, matched)
             && let Some(since) = self.waits_since.take()
         {
             // One outage must not make the leader patient.
             self.pause = now
                 .since(since)
-                .min(self.patience())
+                .min(self.patience().min(explained))
                 .max(self.pause - self.pause / DECAY);
         }
         match matched < last {
@@ -125,12 +128,21 @@ impl Group {
 
     fn is_late(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
         let last: u64 = self.node.raft.raft_log.last_index();
-        let waited: Duration = watch.observe(self.matched(voter.replica), last, context.now);
+        let own_wait: Duration = context.latency.recent_wait(context.now);
+        let is_link_idle: bool = context.links.appended_bytes(voter.disk) < BUSY_BYTES_MIN;
+        // On an idle link, only what slows the leader's own disk too may slow a healthy follower.
+        let explained: Duration = if is_link_idle { own_wait * 2 } else { PATIENCE_MAX };
+        let matched: u64 = self.matched(voter.replica);
+        let waited: Duration = watch.observe(matched, last, context.now, explained);
+        // A disk that flushes slowly takes large batches, which its service time does not show.
+        let flushes_slowly =
+            || self.succession.recent_wait(voter.replica) > (own_wait * SERVICE_TIME_RATIO).max(PATIENCE_MIN * 2);
         if waited <= PATIENCE_MIN {
-            return false;
+            // Its acknowledgement of old entries is no progress for the writes that wait.
+            return is_link_idle && matched < self.node.raft.raft_log.committed && flushes_slowly();
         }
         let waited: Duration = waited.saturating_sub(context.link_delay(voter.disk));
-        let is_outage: bool = waited > PATIENCE_MAX || self.has_slow_disk(context, voter);
+        let is_outage: bool = waited > PATIENCE_MAX || flushes_slowly() || self.has_slow_disk(context, voter);
         watch.is_returning |= is_outage;
         is_outage || waited > watch.patience()
     }
