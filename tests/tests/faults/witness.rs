@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{with, with_fresh};
+use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
-use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
 use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
@@ -145,6 +147,50 @@ fn a_cancelled_third_replica_leaves_two_and_their_witness() -> Result<()> {
             "{volume} {explained}"
         );
         Ok(())
+    })
+}
+
+#[test]
+fn a_replica_without_space_for_the_writes_on_the_witness_gets_them_once_there_is() -> Result<()> {
+    const MIB: u8 = 130;
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options())?;
+    for (index, mib) in [512, 256, 512].into_iter().enumerate() {
+        cluster.format(index, mib << 20)?;
+    }
+    cluster.found_formatted()?;
+    with(cluster, |cluster| {
+        let fill = |cluster: &Cluster, name: &str| -> Result<()> {
+            let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), name)?;
+            (0..MIB).try_for_each(|mib| client.write(u64::from(mib) << 20, &vec![mib + 1; 1 << 20]))?;
+            client.disconnect()
+        };
+        for name in ["other", VOLUME] {
+            let create: String = format!("volume create {name} --size {MIB}MiB --replicas 2");
+            stalls::ok(|| cluster.cairn().args(create.split(' ')))?;
+        }
+        fill(cluster, "other")?;
+        scene::healthy(cluster)?;
+        cluster.engines[1].kill()?;
+        fill(cluster, VOLUME)?;
+        cluster.engines[0].kill()?;
+        cluster.engines[1].start()?;
+
+        wait::until("a salvage is offered, with its cost", TIMEOUT, || {
+            let ran: Ran = cluster.cairn_to(&[1]).args(["volume", "salvage", VOLUME]).run()?;
+            let is_warned: bool = ran.text().contains("The witness has later writes");
+            ensure!(is_warned && ran.code != Some(0), "{}", ran.text());
+            Ok(())
+        })?;
+        let delete: [&str; 5] = ["volume", "delete", "other", "--now", "--force"];
+        wait::until("space is freed", TIMEOUT, || cluster.cairn_to(&[1]).args(delete).ok())?;
+        wait::until("every write is served", TIMEOUT, || {
+            let mut client: Client = Client::connect(&cluster.engines[1].nbd_tcp(), VOLUME)?;
+            for mib in 0..MIB {
+                let read: Vec<u8> = client.read(u64::from(mib) << 20, 1 << 20)?;
+                assert!(read == vec![mib + 1; 1 << 20], "MiB {mib} is wrong");
+            }
+            Ok(())
+        })
     })
 }
 
