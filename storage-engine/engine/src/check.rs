@@ -7,7 +7,7 @@ use std::path::Path;
 
 use cairn_api::ids::DiskId;
 use cairn_reactor::disk;
-use cairn_tls::Credentials;
+use cairn_tls::{Credentials, Identity, Role};
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::config::Config;
@@ -42,7 +42,21 @@ pub fn problems(config: &Config) -> Vec<String> {
 /// What an engine with this configuration would start without.
 pub fn warnings(config: &Config) -> Vec<String> {
     let portal = config.portal_address().err();
-    Vec::from_iter(portal.map(|error| format!("this engine would serve no iSCSI: {error}")))
+    let portal: Option<String> = portal.map(|error| format!("this engine would serve no iSCSI: {error}"));
+    portal.into_iter().chain(foreign_certificate(config)).collect()
+}
+
+/// Peers link only to the engine that a certificate names. An engine without peers works all the same.
+fn foreign_certificate(config: &Config) -> Option<String> {
+    let paths = &config.tls.as_ref()?.paths;
+    let identity: Identity = Credentials::load(paths.clone()).ok()?.current().identity.clone();
+    (identity.role != Role::Engine || identity.name != config.name).then(|| {
+        format!(
+            "other engines would refuse this one: {} is the certificate of {identity}. Issue one for engine/{}, or correct `name`",
+            paths.certificate.display(),
+            config.name
+        )
+    })
 }
 
 /// Master keys, and what Vault is reached with.

@@ -162,3 +162,19 @@ fn what_would_stop_a_start_is_found_without_one() -> Result<()> {
     drop(taken);
     Ok(fs::remove_dir_all(&dir)?)
 }
+
+#[test]
+fn a_certificate_of_another_engine_is_found_without_a_start() -> Result<()> {
+    let (dir, text) = sound_node()?;
+    check(&dir, &text)?;
+    let engine: Tool = Tool::new(&Binaries::for_tests()?.engine).arg("--config");
+    engine
+        .arg(dir.join("engine.toml"))
+        .args(["--new-authority", "prod"])
+        .ok()?;
+    let said: String = check(&dir, &text)?.text();
+    ensure!(!said.contains("warning"), "{said}");
+    let said: String = check(&dir, &text.replacen("name = \"a\"", "name = \"b\"", 1))?.text();
+    ensure!(said.contains("prod/engine/a") && said.contains("engine/b"), "{said}");
+    Ok(fs::remove_dir_all(&dir)?)
+}
