@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 
 use clap::builder::styling::Style;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory, Parser};
 
 use super::Cli;
@@ -32,6 +32,13 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => grouped(Cli::command())
             .try_get_matches_from(words)
             .err()
+            .unwrap_or(error),
+        // clap's usage line repeats the options that were given, so one from the environment would look required.
+        ErrorKind::MissingRequiredArgument => Cli::command()
+            .mut_args(|argument| argument.env(None))
+            .try_get_matches_from(words)
+            .err()
+            .filter(|again| again.get(ContextKind::InvalidArg) == error.get(ContextKind::InvalidArg))
             .unwrap_or(error),
         _ => error,
     })

@@ -2,7 +2,7 @@
 
 use crate::engines::{fresh, member, volume};
 use crate::fake::Fake;
-use crate::run::run;
+use crate::run::{cairn, run};
 
 fn addresses(fakes: &[Fake]) -> String {
     fakes
@@ -195,4 +195,12 @@ fn engines_of_an_earlier_release_are_not_left_to_check_a_removal_or_a_change_of_
         "{}",
         ran.stderr
     );
+}
+
+#[test]
+fn a_usage_error_does_not_ask_for_the_engine_that_the_environment_names() {
+    let mut command: std::process::Command = cairn();
+    let ran = command.env("CAIRN_ENGINE", "127.0.0.1:1").args(["copy", "status"]);
+    let said: String = String::from_utf8(ran.output().unwrap().stderr).unwrap();
+    assert!(said.contains("Usage: cairn copy status <"), "{said}");
 }
