@@ -154,6 +154,7 @@ fn can_read_base(catalogue: &Catalogue, found: &[Remains], replica: &Remains) ->
         .unwrap_or_default();
     found.iter().any(|source| {
         members.contains(&source.member)
+            && !source.member.is_witness()
             && source.member.disk == replica.member.disk
             && source.snapshots.iter().any(|(id, ..)| *id == base.snapshot)
             && can_read_base(catalogue, found, source)

@@ -14,6 +14,7 @@ use cairn_core::event::{Member, MemberKind};
 use super::room::{self, Owed};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
+use crate::commands::deletion::clones_of;
 use crate::decide::decide;
 use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
@@ -198,10 +199,24 @@ impl<'a> Targets<'a> {
         })?;
         self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
         self.keep_space(group, member, &mut keep)?;
+        self.avoid_other_kind_in_clones(group, member, &mut found);
         if member.is_witness() {
             layout::prefer_witness_pool(&mut found, &beside);
         }
         Ok(found)
+    }
+
+    /// A clone's data replica cannot read from a witness, and cannot follow its source to the node of its own witness.
+    fn avoid_other_kind_in_clones(&self, group: &Group<'_>, member: &Member, found: &mut Vec<&Candidate<'a>>) {
+        let clones = clones_of(self.catalogue, group.id).filter(|(clone, _)| clone.reads_from().is_some());
+        let members = clones.flat_map(|(clone, _)| clone.members());
+        let avoided: BTreeSet<NodeId> = members
+            .filter(|own| own.kind != member.kind)
+            .map(|own| own.node)
+            .collect();
+        if found.iter().any(|own| !avoided.contains(&own.node.id)) {
+            found.retain(|own| !avoided.contains(&own.node.id));
+        }
     }
 
     /// Narrows candidates down to those with enough free space.

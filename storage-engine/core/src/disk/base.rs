@@ -29,6 +29,7 @@ use std::ops::Range;
 use cairn_api::block::{Allocation, BlockError};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::Lba;
+use cairn_format::base::Base;
 use cairn_format::peer::GatewayResult;
 
 use crate::disk::Origin;
@@ -120,14 +121,17 @@ pub(crate) fn walk<'a>(
 
 /// The beginning of a range that [`walk`] gets through in one turn, with few leaves of each map in memory.
 pub(crate) fn step_of<'a>(maps: &'a dyn Maps, view: View<'a>, range: Range<u64>) -> Range<u64> {
-    let below = |view: &View<'a>| {
-        view.map()
-            .base()
-            .and_then(|base| maps.map(base.group)?.snapshot(base.snapshot))
-    };
+    let below = |view: &View<'a>| view_of(maps, view.map().base()?);
     std::iter::successors(Some(view), below)
         .take(BASES_MAX + 1)
         .fold(range, |range, view| view.step_of(range))
+}
+
+/// A base, if this disk has it. A witness knows the snapshot, but has none of its blocks.
+fn view_of(maps: &dyn Maps, base: Base) -> Option<View<'_>> {
+    maps.map(base.group)
+        .filter(|map| !map.is_witness())?
+        .snapshot(base.snapshot)
 }
 
 fn walk_at<'a>(
@@ -190,8 +194,7 @@ fn walk_hole<'a>(
         let reason = format!("more than {BASES_MAX} volumes are clones of each other");
         return Err(Unseen::Refused(GatewayResult::Failed(BlockError::Io(reason))));
     }
-    let below = maps.map(base.group).and_then(|map| map.snapshot(base.snapshot));
-    let below = below.ok_or(Unseen::Refused(GatewayResult::Retry))?;
+    let below: View<'a> = view_of(maps, base).ok_or(Unseen::Refused(GatewayResult::Retry))?;
     Ok(take_hole(hole.start..through.start, take)
         && walk_at(maps, (base.group, below), through.clone(), depth + 1, take)?
         && take_hole(through.end..hole.end, take))

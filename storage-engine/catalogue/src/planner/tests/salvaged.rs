@@ -11,6 +11,7 @@ use crate::donors::{self, Donor, Verdict};
 use crate::duties::{self, Duty};
 use crate::observation::{Observation, ReplicaReport};
 use crate::samples::{disk, node};
+use crate::shape::WITNESS_POOL;
 use crate::{Command, PlacementCommand, SalvageCommand};
 
 const VOLUME: GroupId = GroupId(2);
@@ -127,4 +128,27 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
     assert_eq!(verdicts(&scene, true, false), [drop, keep, keep]);
     assert_eq!(verdicts(&scene, false, false), [drop, keep, keep]);
     assert_eq!(verdicts(&scene, false, true), [drop, verify, keep]);
+}
+
+#[test]
+fn a_source_gets_its_data_and_its_witness_back_where_its_clone_has_them() {
+    for witness in [2, 3] {
+        let mut scene: Scene = Scene::new(3, &[&[1]]);
+        scene.pool(&[witness], WITNESS_POOL);
+        scene.made();
+        scene.set_count(VOLUME, 2);
+        scene.settle();
+        scene.pool(&[witness], "default");
+        scene.clone_of(VOLUME, "clone");
+        salvage(&mut scene);
+        scene.settle();
+        let members: Vec<Member> = scene.catalogue.volumes[&VOLUME].members();
+        let found: Option<&Member> = members.iter().find(|member| member.is_witness());
+        assert_eq!(
+            found.map(|member| member.node),
+            Some(node(witness)),
+            "{}",
+            scene.waiting()
+        );
+    }
 }
