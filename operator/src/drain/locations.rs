@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairn_api::control::{ClusterStatus, Health, Volume};
+use cairn_api::labels::WITNESS_POOL;
 use cairn_api::status::VolumeHealth;
 
 use super::node::NodeView;
@@ -22,6 +23,8 @@ pub(super) struct Group {
     pub(super) pool: Option<String>,
     /// The node of each replica.
     pub(super) nodes: Vec<String>,
+    /// Which of them has the witness.
+    pub(super) witness: Option<String>,
 }
 
 /// See the module.
@@ -74,6 +77,7 @@ impl Locations {
             name: volume.name.clone(),
             pool: Some(volume.pool.clone()),
             nodes: volume.replicas.iter().map(|own| name_of(&own.node_id)).collect(),
+            witness: volume.witness().map(|own| name_of(&own.node_id)),
         };
         let volumes = cluster
             .volumes
@@ -90,10 +94,12 @@ impl Locations {
         }
     }
 
-    /// Whether the node has a disk for the group, and none of its replicas. Free space is not looked at.
-    pub(super) fn could_take(&self, node: &str, group: &Group) -> bool {
-        let mut pools = self.pools.get(node).into_iter().flatten();
-        group.nodes.iter().all(|own| own != node) && pools.any(|pool| group.pool.as_ref().is_none_or(|own| own == pool))
+    /// Whether the node has a disk for the group's member on `from`, and none of its replicas. Free space is not looked at.
+    pub(super) fn could_take(&self, node: &str, group: &Group, from: &str) -> bool {
+        let is_witness: bool = group.witness.as_deref() == Some(from);
+        let fits =
+            |pool: &String| group.pool.as_ref().is_none_or(|own| own == pool) || (is_witness && pool == WITNESS_POOL);
+        group.nodes.iter().all(|own| own != node) && self.pools.get(node).into_iter().flatten().any(fits)
     }
 }
 
@@ -105,6 +111,7 @@ impl Locations {
             name: (*name).to_owned(),
             pool: Some("default".to_owned()),
             nodes: name.chars().map(String::from).collect(),
+            witness: None,
         };
         let pools = nodes.chars().map(|node| (node.into(), ["default".to_owned()].into()));
         Self {

@@ -73,7 +73,9 @@ pub(super) fn decide(
     let is_stuck = |group: &&Group| {
         group.nodes.contains(&first.name)
             && (group.pool.is_some() || group.nodes.len() <= META_MEMBERS_MIN)
-            && !staying.clone().any(|(node, _)| locations.could_take(&node.name, group))
+            && !staying
+                .clone()
+                .any(|(node, _)| locations.could_take(&node.name, group, &first.name))
     };
     let stuck: Vec<&Group> = locations.groups.iter().filter(is_stuck).collect();
     for (node, member) in leaving(Holder::Retire).filter(may_step_back) {
@@ -81,7 +83,12 @@ pub(super) fn decide(
         let has_stepped_back: bool = matches!(previous.get(&node.name), Some(Turn::After(_)));
         // To retire again would cancel the moves that it has stepped back for.
         let is_receiving: bool = has_stepped_back && !member.retiring && health.moves > 0;
-        if is_there_to_stay && (is_receiving || stuck.iter().any(|group| locations.could_take(&node.name, group))) {
+        if is_there_to_stay
+            && (is_receiving
+                || stuck
+                    .iter()
+                    .any(|group| locations.could_take(&node.name, group, &first.name)))
+        {
             turns.insert(node.name.clone(), Turn::After(first.name.clone()));
         }
     }
@@ -166,6 +173,16 @@ mod tests {
             let locations: Locations = Locations::sample(all, volumes);
             assert_eq!(told(&nodes, &health, &locations), expected, "{all} {drained}");
         }
+    }
+
+    #[test]
+    fn a_node_with_only_the_pool_for_witnesses_is_a_place_for_a_witness() {
+        let (nodes, health) = scene(Holder::Retire, "abcxyz", "abc", "c", &["cxy"]);
+        let mut locations: Locations = Locations::sample("abcxyz", &["cxy"]);
+        locations.pools.insert("z".to_owned(), ["witness".to_owned()].into());
+        assert_eq!(told(&nodes, &health, &locations), "a>c b>c c!");
+        locations.groups[0].witness = Some("c".to_owned());
+        assert_eq!(told(&nodes, &health, &locations), "c!");
     }
 
     #[test]
