@@ -289,6 +289,7 @@ impl State {
                     backlogs: Vec::new(),
                     is_slowing_writes: false,
                     mirrored: None,
+                    witness_index_blocks: 0,
                     is_witness_full: false,
                     silent: Vec::new(),
                     spec,

@@ -40,6 +40,7 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         durable_revision: LAST,
         is_witness_full: false,
         mirrored: None,
+        witness_index_blocks: 0,
         replica: ReplicaId(1),
         role: Role::Leader,
         leader: None,

@@ -477,6 +477,8 @@ pub struct GroupStatus {
     pub silent: Vec<ReplicaId>,
     /// If the replica is a witness: the index up to which it stores nothing.
     pub mirrored: Option<LogIndex>,
+    /// If the replica is a witness: the capacity that its map takes beside [`Self::space`].
+    pub witness_index_blocks: u64,
     /// On the leader, whether writes wait because a data replica is missing and the witness is full.
     pub is_witness_full: bool,
 }

@@ -5,7 +5,8 @@
 //! for a while does not erase the history.
 //!
 //! Points are dropped, oldest first, when a disk of any replica has little capacity left. That is checked at every tick, also for idle
-//! volumes, because their points take space from other volumes.
+//! volumes, because their points take space from other volumes. On a witness, only the points of the present outage take space, so only
+//! those give way to it.
 
 use bytes::Bytes;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
@@ -66,7 +67,8 @@ impl Group {
         if !is_incomplete && !is_redundant {
             self.wake(context);
         }
-        if is_incomplete || is_redundant || !self.has_headroom(context) {
+        let has_room: bool = self.has_headroom(context) && self.crowds_witness_after(context).is_none();
+        if is_incomplete || is_redundant || !has_room {
             return context.end_command(id, Ok(CommandReply::Done));
         }
         self.propose(
@@ -100,7 +102,12 @@ impl Group {
         } else {
             usize::MAX
         };
-        self.drop_points(context, self.map.points().take(count).collect());
+        let mut dropped: Vec<Point> = self.map.points().take(count).collect();
+        if let Some(index) = self.crowds_witness_after(context).filter(|_| count == 0) {
+            let is_later = |point: &Point| self.map.index_of(point.id()) > Some(index);
+            dropped.extend(self.map.points().find(is_later));
+        }
+        self.drop_points(context, dropped);
     }
 
     pub(super) fn drop_points(&mut self, context: &mut DiskContext, points: Vec<Point>) {

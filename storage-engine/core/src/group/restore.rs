@@ -53,11 +53,23 @@ type Checksums = fn(&[u8]) -> Vec<u32>;
 #[derive(Default)]
 pub(super) struct Demand {
     wanted: Vec<u64>,
+    /// Those that the worker was last told.
+    asked: Vec<u64>,
     /// With the time until which reads fail.
     lost: BTreeMap<u64, Timestamp>,
 }
 
 impl Demand {
+    /// Whether a reader waits for any of these.
+    fn awaits(&self, pieces: &[Supplied]) -> bool {
+        self.wanted.iter().chain(&self.asked).any(|chunk| {
+            let blocks: Range<u64> = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+            pieces
+                .iter()
+                .any(|piece| piece.blocks.start < blocks.end && blocks.start < piece.blocks.end)
+        })
+    }
+
     /// What a reader is told who would get this, if any of it is missing.
     pub(super) fn refuse(&mut self, found: &[Shown<'_>], now: Timestamp) -> Option<GatewayResult> {
         let mut refusal: Option<GatewayResult> = None;
@@ -103,6 +115,9 @@ impl Group {
                 };
                 let wanted: Vec<u64> = self.demand.wanted.iter().copied().filter(is_missing).collect();
                 self.demand.wanted.clear();
+                if !wanted.is_empty() {
+                    self.demand.asked.clone_from(&wanted);
+                }
                 return context.end_command(id, Ok(CommandReply::Wanted(wanted)));
             }
             RestoreStep::Lost(chunk) => {
@@ -115,6 +130,12 @@ impl Group {
                 return context.end_command(id, Err(CommandError::Refused(reason)));
             }
             RestoreStep::Complete { below, .. } => Ok(self.complete(context, origin, *below)),
+            RestoreStep::Supply(pieces) if self.spares_witness(context) && !self.demand.awaits(pieces) => {
+                let reason: String = format!(
+                    "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
+                );
+                return context.end_command(id, Err(CommandError::Refused(reason)));
+            }
             RestoreStep::Supply(pieces) => self.supply(context, origin, pieces, block_crcs),
             RestoreStep::MarkLost { .. } if !self.all_take_placeholders(context) => {
                 let reason: String = format!("a replica of group {group} is of a release that stores no lost blocks");

@@ -1,10 +1,12 @@
 //! What a replica reports of itself.
 
 use cairn_api::ids::{LogIndex, Term};
+use cairn_api::units::BLOCK_BYTES;
 use raft::StateRole;
 
 use super::Group;
 use crate::disk::DiskContext;
+use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::event::{GroupStatus, Member, Role};
 use crate::in_flight::Load;
 
@@ -54,6 +56,7 @@ impl Group {
             is_slowing_writes: self.catch_up.is_slowing(context.now),
             silent: self.silent(context),
             mirrored: self.map.mirrored().map(|entry| entry.index),
+            witness_index_blocks: self.map.witness_index_bytes() * INDEX_CHARGE / BLOCK_BYTES,
             is_witness_full: self.is_witness_full(context.now),
             matched: if self.is_leader() {
                 others.map(matched).collect()

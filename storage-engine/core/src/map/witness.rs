@@ -53,6 +53,11 @@ impl BlockMap {
         self.witness.as_ref().map(|mirror| mirror.entry)
     }
 
+    /// Of a witness: the size of its map, which grows with trims too.
+    pub(crate) fn witness_index_bytes(&self) -> u64 {
+        self.witness.as_ref().map_or(0, |_| self.marks.index.bytes())
+    }
+
     /// Makes it the map of a witness that has applied the log up to `applied`.
     pub(crate) fn set_mirrored(&mut self, entry: EntryId, applied: LogIndex) {
         self.witness = Some(Box::new(Mirror {

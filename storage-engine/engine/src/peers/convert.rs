@@ -388,7 +388,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         } else {
             status.holder.to_string()
         },
-        allocated_bytes: bytes(status.space.allocated),
+        allocated_bytes: bytes(status.space.allocated + status.witness_index_blocks),
         shared_bytes: bytes(status.space.shared),
         snapshot_bytes: bytes(status.space.snapshots + status.space.merging),
         snapshots: status.snapshots as u64,

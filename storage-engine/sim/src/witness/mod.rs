@@ -14,6 +14,7 @@ mod destroy;
 mod space;
 mod world;
 
+pub use self::space::leave_room;
 use crate::check::{Counts, Violation, catching};
 use crate::mutant::Mutant;
 use crate::run::{Outcome, ROOMY_DISK_MIB, Watch};

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use cairn_api::block::BlockOp;
+use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, DeviceId, GroupSpec, GroupStatus, SpaceStatus};
 use cairn_history::rng::Rng;
 
 use super::world::{FOLLOWER, GROUP, LEADER, WITNESS, World};
 use crate::check::Counts;
-use crate::cluster::{SECOND, Setup};
+use crate::cluster::{Cluster, SECOND, Setup};
 use crate::mutant::Mutant;
 use crate::workload::Mix;
 
@@ -35,19 +36,15 @@ fn world(seed: u64, is_printing: bool, mutant: Mutant) -> World {
 }
 
 /// Fills a node's disk with another volume, until at most so many blocks of its capacity are left.
-fn leave_room(world: &mut World, node: usize, blocks: u64) {
-    let spec: GroupSpec = world.cluster.spec_on(GROUP.next(), 1 << 16, &[node]);
-    world.cluster.create(&spec);
-    let space: SpaceStatus = world.cluster.space_of(node);
-    let device: DeviceId = world.cluster.open(node, &spec);
+pub fn leave_room(cluster: &mut Cluster, ballast: GroupId, node: usize, blocks: u64) {
+    let spec: GroupSpec = cluster.spec_on(ballast, 1 << 16, &[node]);
+    cluster.create(&spec);
+    let space: SpaceStatus = cluster.space_of(node);
+    let device: DeviceId = cluster.open(node, &spec);
     let data: Bytes = vec![0xBA; usize::try_from(BALLAST_STEP * BLOCK_BYTES).unwrap()].into();
     for step in 0..(space.capacity_blocks - space.used_blocks() - blocks).div_ceil(BALLAST_STEP) {
         let (offset, data): (u64, Bytes) = (step * BALLAST_STEP * BLOCK_BYTES, data.clone());
-        if world
-            .cluster
-            .call(node, device, BlockOp::Write { offset, data })
-            .is_err()
-        {
+        if cluster.call(node, device, BlockOp::Write { offset, data }).is_err() {
             break;
         }
     }
@@ -83,7 +80,7 @@ pub(super) fn full_witness(seed: u64, is_printing: bool, mutant: Mutant) -> Coun
     let goes_alone: bool = rng.chance(50);
     let volumes = Some(GROUP).filter(|_| goes_alone).into_iter().collect();
     world.cluster.start_command(LEADER, Command::SetAloneVolumes(volumes));
-    leave_room(&mut world, WITNESS, [0, 400, 1200][rng.pick(3)]);
+    leave_room(&mut world.cluster, GROUP.next(), WITNESS, [0, 400, 1200][rng.pick(3)]);
     world.assert_writes_go_on("while only the witness is full");
     world.cluster.crash(FOLLOWER);
     if goes_alone {
@@ -109,7 +106,7 @@ pub(super) fn full_replica(seed: u64, is_printing: bool, mutant: Mutant) -> Coun
     let mut world: World = world(seed, is_printing, mutant);
     let written = |world: &mut World, node: usize| world.status(node).space.stored() > BLOCKS * 9 / 10;
     world.work_until("the volume is written", |world| written(world, FOLLOWER));
-    leave_room(&mut world, FOLLOWER, BLOCKS / 5);
+    leave_room(&mut world.cluster, GROUP.next(), FOLLOWER, BLOCKS / 5);
     world.cluster.crash(FOLLOWER);
     world.work_until("the volume is written again", |world| written(world, WITNESS));
     world.cluster.start(FOLLOWER);

@@ -58,6 +58,7 @@ mod space;
 mod takeover;
 mod together;
 mod uncommitted;
+mod witnesses;
 mod zones;
 
 #[global_allocator]

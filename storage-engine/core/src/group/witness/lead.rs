@@ -38,6 +38,8 @@ const BATCH_TICKS: u32 = 4;
 const BATCH_ENTRIES: u64 = 512;
 /// For so long after a write had to wait, the witness counts as full. Gateways retry more often.
 const FULL_FOR: Duration = Duration::from_secs(2);
+/// With less room (8 MiB), a witness is about to fill.
+const CROWDED_BLOCKS: u64 = 2048;
 
 /// What the leader of a group with a witness knows.
 pub(super) struct Mirroring {
@@ -51,6 +53,7 @@ pub(super) struct Mirroring {
     pub(super) watches: Vec<Watch>,
     /// The commit index at the election, and the witnesses that have shown that they lacked it.
     inherited: u64,
+    inherited_term: u64,
     lacking: Vec<ReplicaId>,
     /// No later entry was committed under earlier members.
     pub(super) settled: u64,
@@ -58,6 +61,8 @@ pub(super) struct Mirroring {
     full_until: Timestamp,
     /// A data voter that has asked to be demoted.
     pub(super) asking: Option<ReplicaId>,
+    /// The witness's greatest room since it has been sent payload.
+    room_blocks_max: u64,
 }
 
 impl Group {
@@ -72,10 +77,12 @@ impl Group {
                 sends_payload: false,
                 watches: Vec::new(),
                 inherited: self.node.raft.raft_log.committed,
+                inherited_term: self.node.raft.raft_log.commit_info().1,
                 lacking: Vec::new(),
                 settled: self.node.raft.raft_log.last_index(),
                 full_until: Timestamp::default(),
                 asking: None,
+                room_blocks_max: 0,
             })
         });
     }
@@ -134,9 +141,15 @@ impl Group {
 
     /// Time passes.
     pub(in crate::group) fn tick_mirroring(&mut self, context: &mut DiskContext) {
+        let room: Option<Room> = self.witness_room(context);
         let Some(mirroring) = &mut self.witnessing.mirroring else {
             return;
         };
+        if let Some(room) = room {
+            mirroring.room_blocks_max = room
+                .room_blocks
+                .max(mirroring.room_blocks_max * u64::from(mirroring.sends_payload));
+        }
         mirroring.ticks += 1;
         if mirroring.ticks >= BATCH_TICKS && mirroring.released < mirroring.mirrored.index.get() {
             (mirroring.released, mirroring.ticks) = (mirroring.mirrored.index.get(), 0);
@@ -205,9 +218,11 @@ impl Group {
         if wire.kind == RaftKind::HeartbeatResponse && wire.commit_term.get() != 0 {
             mirroring.asking = Some(wire.from);
         }
-        // No entry after the hint is the leader's.
-        let lacks: bool =
-            wire.kind == RaftKind::AppendResponse && wire.reject && wire.reject_hint.get() < mirroring.inherited;
+        // No entry after the hint is the leader's, and none before it has a later term than the one named.
+        let lacks: bool = wire.kind == RaftKind::AppendResponse
+            && wire.reject
+            && (wire.reject_hint.get() < mirroring.inherited
+                || (1..mirroring.inherited_term).contains(&wire.log_term.get()));
         if lacks && !mirroring.lacking.contains(&wire.from) {
             mirroring.lacking.push(wire.from);
             self.advance_mirrored(context);
@@ -229,6 +244,25 @@ impl Group {
     pub(in crate::group) fn needed_witness_room(&self, context: &DiskContext) -> Option<Room> {
         self.witnessing.mirroring.as_ref().filter(|own| own.sends_payload)?;
         self.witness_room(context)
+    }
+
+    /// Whether flattening and restores must wait. They may use a quarter of the witness's room: the rest is for clients, also for
+    /// those of other volumes.
+    pub(in crate::group) fn spares_witness(&self, context: &DiskContext) -> bool {
+        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        mirroring.filter(|own| own.sends_payload).is_some_and(|own| {
+            let room: Option<Room> = self.witness_room(context);
+            room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / 4)
+        })
+    }
+
+    /// If the witness is about to fill: the index after which snapshots hold blocks there. A new leader may not know the mirrored
+    /// index, and then names only those of its own time.
+    pub(in crate::group) fn crowds_witness_after(&self, context: &DiskContext) -> Option<LogIndex> {
+        self.needed_witness_room(context)
+            .filter(|room| room.room_blocks < CROWDED_BLOCKS)?;
+        let mirroring: &Mirroring = self.witnessing.mirroring.as_deref()?;
+        Some(mirroring.mirrored.index.max(LogIndex(mirroring.inherited)))
     }
 
     /// Whether a client's write has to wait for space on the witness. It never fails for that: the data replica may return.

@@ -64,7 +64,7 @@ async fn ask_volumes(engine: &Engine) {
         (local_groups(engine, None).await.into_iter()).partition(|(_, status)| status.mirrored.is_some());
     let mut stored: BTreeMap<DiskId, u64> = BTreeMap::new();
     for (disk, status) in witnesses {
-        *stored.entry(disk.whole()).or_default() += status.space.stored();
+        *stored.entry(disk.whole()).or_default() += status.space.stored() + status.witness_index_blocks;
     }
     engine.metrics.witnesses_told(stored);
     let led =

@@ -1,0 +1,240 @@
+//! A witness beside clones, restores and recovery points, and one that returns with entries that were never committed.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::history::Point;
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_core::event::{
+    Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, HistoryStep, MemberKind, RestoreStep, Supplied,
+};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
+use cairn_sim::witness::leave_room;
+
+const VOLUME: GroupId = GroupId(2);
+const CLONE: GroupId = GroupId(3);
+const BALLAST: GroupId = GroupId(4);
+const WITNESS: usize = 2;
+/// A volume has 16 MiB, in chunks of 256 KiB.
+const CHUNKS: u64 = 64;
+const CHUNK_BYTES: u32 = 1 << 18;
+const BLOCKS: u64 = CHUNKS * CHUNK_BLOCKS;
+/// What is left of a small witness's disk: 14 MiB.
+const ROOM_BLOCKS: u64 = 3584;
+
+fn cluster() -> Cluster {
+    let mut setup: Setup = Setup {
+        disk_bytes: 128 << 20,
+        segment_bytes: 2 << 20,
+        ..Setup::new(1)
+    };
+    setup.limits.log_kept_max = 5;
+    setup.limits.flatten_rate = 4 << 20;
+    Cluster::new(setup)
+}
+
+/// The last of the nodes gets the witness.
+fn create(cluster: &mut Cluster, group: GroupId, nodes: [usize; 3], base: Option<Base>) -> GroupSpec {
+    let mut spec: GroupSpec = cluster.spec_on(group, BLOCKS, &nodes);
+    (spec.members[2].kind, spec.base) = (MemberKind::Witness, base);
+    cluster.create(&spec);
+    spec
+}
+
+fn write_op(chunk: u64, byte: u8) -> BlockOp {
+    BlockOp::Write {
+        offset: chunk * u64::from(CHUNK_BYTES),
+        data: vec![byte; CHUNK_BYTES as usize].into(),
+    }
+}
+
+const fn read_op(chunk: u64) -> BlockOp {
+    BlockOp::Read {
+        offset: chunk * CHUNK_BYTES as u64,
+        length: CHUNK_BYTES,
+    }
+}
+
+fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64>, byte: u8) {
+    let device: DeviceId = cluster.open(node, spec);
+    for chunk in chunks {
+        assert_eq!(cluster.call(node, device, write_op(chunk, byte)), Ok(BlockReply::Done));
+    }
+    cluster.close(node, device);
+}
+
+fn check(cluster: &mut Cluster, node: usize, spec: &GroupSpec, chunks: Range<u64>, byte: u8) {
+    let device: DeviceId = cluster.open(node, spec);
+    for chunk in chunks {
+        let read = read_bytes(cluster.call(node, device, read_op(chunk)));
+        assert!(read == vec![byte; CHUNK_BYTES as usize], "chunk {chunk} is wrong");
+    }
+    cluster.close(node, device);
+}
+
+/// A snapshot of a volume that is full of sevens.
+fn base_on(cluster: &mut Cluster, nodes: [usize; 3]) -> Base {
+    let source: GroupSpec = create(cluster, VOLUME, nodes, None);
+    write(cluster, 0, &source, 0..CHUNKS, 7);
+    let (group, snapshot): (GroupId, SnapshotId) = (VOLUME, SnapshotId(7));
+    let leader: usize = cluster.leader(VOLUME).unwrap();
+    cluster
+        .command(leader, Command::CreateSnapshot { group, snapshot })
+        .unwrap();
+    cluster.run(Duration::from_secs(2));
+    Base {
+        group,
+        snapshot,
+        blocks: BLOCKS,
+    }
+}
+
+fn assert_mostly_free(cluster: &mut Cluster, group: GroupId) {
+    let stored: u64 = cluster.status(WITNESS, group).space.stored();
+    assert!(
+        (1..ROOM_BLOCKS / 2).contains(&stored),
+        "the witness stores {stored} blocks"
+    );
+}
+
+#[test]
+fn a_clone_never_takes_the_witness_of_its_source_for_its_base() {
+    let mut cluster: Cluster = cluster();
+    let base: Base = base_on(&mut cluster, [1, 2, 0]);
+    let clone: GroupSpec = create(&mut cluster, CLONE, [0, 1, 2], Some(base));
+    assert_eq!(cluster.leader(CLONE), Some(0), "nothing would be tested");
+    check(&mut cluster, 0, &clone, 0..CHUNKS, 7);
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(cluster.status(0, CLONE).base, None);
+    check(&mut cluster, 0, &clone, 0..CHUNKS, 7);
+}
+
+#[test]
+fn flattening_leaves_most_of_the_witness_to_clients() {
+    let mut cluster: Cluster = cluster();
+    let base: Base = base_on(&mut cluster, [0, 1, 2]);
+    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    cluster.run(Duration::from_secs(10));
+    let clone: GroupSpec = create(&mut cluster, CLONE, [0, 1, 2], Some(base));
+    cluster.crash(1);
+    cluster.run(Duration::from_secs(20));
+    assert_mostly_free(&mut cluster, CLONE);
+    write(&mut cluster, 0, &clone, CHUNKS - 16..CHUNKS, 7);
+    cluster.start(1);
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(cluster.status(1, CLONE).base, None);
+    check(&mut cluster, 0, &clone, 0..CHUNKS, 7);
+}
+
+#[test]
+fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads() {
+    let mut cluster: Cluster = cluster();
+    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    cluster.run(Duration::from_secs(10));
+    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], Some(Base::backup(BLOCKS)));
+    let device: DeviceId = cluster.open(0, &spec);
+    cluster.crash(1);
+    cluster.run(Duration::from_secs(2));
+    let supply = |cluster: &mut Cluster, chunk: u64| {
+        let piece: Supplied = Supplied {
+            blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
+            data: vec![7; CHUNK_BYTES as usize].into(),
+        };
+        cluster.run(Duration::from_millis(50));
+        cluster.command(0, Command::Restore(VOLUME, RestoreStep::Supply(vec![piece])))
+    };
+    let refused: u64 = (0..CHUNKS).find(|chunk| supply(&mut cluster, *chunk).is_err()).unwrap();
+    assert_mostly_free(&mut cluster, VOLUME);
+    cluster.submit(0, device, read_op(CHUNKS - 1));
+    cluster.run(Duration::from_millis(200));
+    let wanted = cluster.command(0, Command::Restore(VOLUME, RestoreStep::Wanted));
+    assert_eq!(wanted, Ok(CommandReply::Wanted(vec![CHUNKS - 1])));
+    supply(&mut cluster, CHUNKS - 1).unwrap();
+    cluster.start(1);
+    cluster.run(Duration::from_secs(5));
+    (refused..CHUNKS).for_each(|chunk| drop(supply(&mut cluster, chunk).unwrap()));
+    cluster.close(0, device);
+    check(&mut cluster, 0, &spec, 0..CHUNKS, 7);
+}
+
+#[test]
+fn the_points_of_an_outage_give_way_on_the_witness_and_older_ones_stay() {
+    let mut cluster: Cluster = cluster();
+    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], None);
+    for round in 1..=12 {
+        if round == 2 {
+            cluster.crash(1);
+        }
+        write(&mut cluster, 0, &spec, 0..8, round);
+        let step: HistoryStep = HistoryStep::TakePoint {
+            point: Point {
+                unix_s: round.into(),
+                tag: 0,
+            },
+            rollouts: Vec::new(),
+        };
+        cluster.command(0, Command::History(VOLUME, step)).unwrap();
+        cluster.run(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.status(0, VOLUME).history.oldest_point_unix_s, Some(1));
+}
+
+#[test]
+fn a_witness_with_a_long_tail_of_an_old_term_catches_up_while_a_replica_is_lost() {
+    let mut cluster: Cluster = cluster();
+    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], None);
+    let device: DeviceId = cluster.open(0, &spec);
+    cluster.run(Duration::from_secs(1));
+    // Only the witness gets these writes onto its disk.
+    cluster.crash(1);
+    assert_eq!(cluster.call(0, device, write_op(0, 1)), Ok(BlockReply::Done));
+    cluster.hang_disk(0, 10 * SECOND, false);
+    for block in 0..60 {
+        let (offset, data) = (block * 8192, vec![1; 4096].into());
+        cluster.submit(0, device, BlockOp::Write { offset, data });
+    }
+    cluster.run(Duration::from_millis(200));
+    let tail: u64 = cluster.status(WITNESS, VOLUME).last.get();
+    cluster.crash(WITNESS);
+    cluster.crash(0);
+    cluster.heal_disk(0);
+    (0..2).for_each(|node| cluster.start(node));
+    cluster.await_recovery();
+    write(&mut cluster, 0, &spec, 0..20, 2);
+    cluster.run(Duration::from_secs(60));
+    let leader: usize = cluster.leader(VOLUME).unwrap();
+    let left = cluster.status(1 - leader, VOLUME);
+    assert!(
+        left.last.get() < tail && left.first.get() > tail - 55,
+        "{tail}: {left:?}"
+    );
+    cluster.crash(leader);
+    cluster.start(WITNESS);
+    cluster.await_recovery();
+    check(&mut cluster, 1 - leader, &spec, 0..20, 2);
+}
+
+#[test]
+fn a_witness_reports_the_space_that_trims_take_and_frees_it() {
+    let mut cluster: Cluster = cluster();
+    let mut spec: GroupSpec = cluster.spec(VOLUME, 1 << 22, 3);
+    spec.members[WITNESS].kind = MemberKind::Witness;
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    cluster.crash(1);
+    for offset in (0..16).map(|gib| gib << 30) {
+        let trim: BlockOp = BlockOp::WriteZeroes {
+            offset,
+            length: 1 << 30,
+            no_hole: false,
+        };
+        assert_eq!(cluster.call(0, device, trim), Ok(BlockReply::Done));
+    }
+    cluster.run(Duration::from_secs(1));
+    assert!(cluster.status(WITNESS, VOLUME).witness_index_blocks > 500);
+    cluster.start(1);
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(cluster.status(WITNESS, VOLUME).witness_index_blocks, 0);
+}
