@@ -181,7 +181,7 @@ fn a_replica_without_space_for_the_writes_on_the_witness_gets_them_once_there_is
             ensure!(is_warned && ran.code != Some(0), "{}", ran.text());
             Ok(())
         })?;
-        let delete: [&str; 5] = ["volume", "delete", "other", "--now", "--force"];
+        let delete: [&str; 6] = ["volume", "delete", "other", "--now", "--force", "--no-wait"];
         wait::until("space is freed", TIMEOUT, || cluster.cairn_to(&[1]).args(delete).ok())?;
         wait::until("every write is served", TIMEOUT, || {
             let mut client: Client = Client::connect(&cluster.engines[1].nbd_tcp(), VOLUME)?;
