@@ -60,8 +60,9 @@ pub(crate) struct Options {
     /// rebuild and busy-rebuild, and, only if it is named, trial.
     #[arg(long, value_enum, conflicts_with_all = ["suite", "disk_mib", "state", "age_percent", "segment_mib", "docs", "seconds", "rounds", "load"])]
     profile: Option<Profile>,
-    /// With a profile, the replica count. With 2, the third node is a witness, and the section bulk is also run with three replicas.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=3), requires = "profile", conflicts_with_all = ["peers", "before"])]
+    /// With 2, a profile's third node is a witness, and its section bulk is also run with three replicas. The suite `raw` then
+    /// measures such a volume too, as the system `witness`.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=3), conflicts_with_all = ["peers", "before", "state"])]
     replicas: u32,
     /// With a profile, measures the programs in this folder instead of building a release.
     #[arg(long, value_name = "DIR", requires = "profile")]
@@ -166,6 +167,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         );
         ensure!(options.state.is_none(), "--state is for the suite raw");
         ensure!(options.before.is_none(), "--before is for the suite raw");
+        ensure!(options.replicas == 3, "--replicas is for the suite raw, or a profile");
         return data::run(options);
     }
     aged::check_sections(options)?;
@@ -183,6 +185,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let before: Option<Binaries> = options.before.as_deref().map(Binaries::in_dir).transpose()?;
     let mut builds: Vec<own::Build> = vec![(System::Cairn, product::build_release()?)];
+    if options.replicas == 2 {
+        builds.push((System::Witness, builds[0].1.clone()));
+    }
     builds.extend(before.map(|binaries| (System::Before, binaries)));
     let dir: PathBuf = options.dir.clone().unwrap_or_else(target_dir).join("cairn-bench");
     if dir.exists() {

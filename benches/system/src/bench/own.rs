@@ -72,7 +72,13 @@ impl Volume {
         } else {
             cluster.found(shape.disk_bytes)?;
         }
-        cluster.create_volume("bench", shape.volume_bytes)?;
+        if *system == System::Witness {
+            let size: String = shape.volume_bytes.to_string();
+            let words: [&str; 7] = ["volume", "create", "bench", "--size", &size, "--replicas", "2"];
+            stalls::ok(|| cluster.cairn().args(words))?;
+        } else {
+            cluster.create_volume("bench", shape.volume_bytes)?;
+        }
         let leader = cluster.leader("bench")?;
         Ok(Self {
             system: *system,

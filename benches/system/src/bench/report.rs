@@ -19,6 +19,8 @@ pub(super) enum System {
     Cairn,
     /// The same, of the build that `--before` names.
     Before,
+    /// A volume of two replicas and a witness.
+    Witness,
     /// An image of three replicas.
     Ceph,
     /// A volume of three replicas.
@@ -35,6 +37,7 @@ impl System {
             Self::Raw => "raw",
             Self::Cairn => "cairn",
             Self::Before => "before",
+            Self::Witness => "witness",
             Self::Ceph => "ceph",
             Self::Longhorn => "longhorn",
         }
@@ -275,7 +278,9 @@ impl Row {
         };
         let cpu = match self.system {
             System::Raw => String::new(),
-            System::Cairn | System::Before | System::Ceph | System::Longhorn => format!("{:.1}", self.cpu_us_per_io),
+            System::Cairn | System::Before | System::Witness | System::Ceph | System::Longhorn => {
+                format!("{:.1}", self.cpu_us_per_io)
+            }
         };
         vec![
             self.name(),
