@@ -554,7 +554,7 @@ impl Running {
                 let number = offer.group;
                 self.for_peer(number, |group, context| {
                     group.wake(context);
-                    group.offered(context, from, offer);
+                    group.offered(context, from, *offer);
                 });
                 if let Some(offer) = self.groups.get_mut(&number).and_then(Group::take_renewal) {
                     self.renew(from, offer);

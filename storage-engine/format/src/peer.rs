@@ -288,8 +288,8 @@ pub enum PeerMessage {
     RepairRequest(RepairRequest),
     /// What was found of them.
     RepairReply(RepairReply),
-    /// A leader offers a state to a replica that is behind its log.
-    CatchUpOffer(CatchUpOffer),
+    /// A leader offers a state to a replica that is behind its log. It is boxed, because its size would slow every message.
+    CatchUpOffer(Box<CatchUpOffer>),
     /// The replica asks for a portion of it.
     CatchUpRequest(CatchUpRequest),
     /// A portion of it.

@@ -41,7 +41,9 @@ impl Group {
             return;
         }
         self.note_first_append(&wire);
-        self.note_candidate(context, &wire);
+        if self.map.is_witness() {
+            self.note_candidate(context, &wire);
+        }
         self.hold_commit_back(&mut wire);
         self.cut_to_what_fits(context, &mut wire);
         self.note_response(context, &wire);
@@ -73,7 +75,9 @@ impl Group {
             };
             self.heard = HeardStamp { term, stamp_ns: latest };
             self.hear_demand(context, &wire);
-            self.hear_mirrored(context, &wire);
+            if self.map.is_witness() {
+                self.hear_mirrored(context, &wire);
+            }
         }
     }
 
@@ -119,7 +123,9 @@ impl Group {
             return;
         }
         self.succession.heard(wire);
-        self.note_answer_for_mirroring(context, wire);
+        if self.witnessing.is_leading() {
+            self.note_answer_for_mirroring(context, wire);
+        }
         let room = Room {
             free_blocks: wire.free_blocks,
             room_blocks: wire.room_blocks,

@@ -293,7 +293,9 @@ impl Group {
         self.expire_reads(context);
         self.tick_receiver(context);
         self.tick_leading(context);
-        self.tick_mirroring(context);
+        if self.witnessing.is_leading() {
+            self.tick_mirroring(context);
+        }
         self.tick_succession(context);
         self.tick_reach(context);
         self.tick_lack(context);

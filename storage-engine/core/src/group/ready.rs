@@ -145,7 +145,9 @@ impl Group {
             self.finish_salvage(context);
         }
         self.acknowledge_committed(context);
-        self.follow_mirrored(context);
+        if self.deals_with_witness() {
+            self.follow_mirrored(context);
+        }
         self.unstage(context);
         self.pace_followers(context);
         self.truncate_log(context);
@@ -156,11 +158,13 @@ impl Group {
     /// What may make more ready.
     #[inline]
     fn advance_before_ready(&mut self, context: &mut DiskContext) {
-        self.watch_data_voters(context);
+        if self.deals_with_witness() {
+            self.watch_data_voters(context);
+            self.hand_over_from_witness(context);
+        }
         self.try_install(context);
         self.serve_streams(context);
         self.admit_delayed_writes(context);
-        self.hand_over_from_witness(context);
     }
 
     /// Writes entries to the log; the record of the last one.

@@ -636,7 +636,7 @@ fn catch_up() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
         (any::<[u64; 5]>(), volume_state(), mirrored()).prop_map(
             |([group, from, to, term, blocks], state, mirrored)| {
-                PeerMessage::CatchUpOffer(CatchUpOffer {
+                PeerMessage::CatchUpOffer(Box::new(CatchUpOffer {
                     mirrored,
                     group: GroupId(group),
                     from: ReplicaId(from),
@@ -644,7 +644,7 @@ fn catch_up() -> impl Strategy<Value = PeerMessage> {
                     term: Term(term),
                     blocks,
                     state,
-                })
+                }))
             }
         ),
         (any::<[u64; 5]>(), 0_u64..1 << 51, stream_grant()).prop_map(

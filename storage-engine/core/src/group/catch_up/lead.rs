@@ -217,7 +217,7 @@ impl Group {
             mirrored: self.map.mirrored(),
         };
         context.send_grant(disk);
-        context.send(disk, PeerMessage::CatchUpOffer(offer));
+        context.send(disk, PeerMessage::CatchUpOffer(Box::new(offer)));
     }
 
     /// Offers a witness the applied state, if that is mirrored. It has no blocks then, and needs no mark. Returns whether it did.
@@ -246,6 +246,6 @@ impl Group {
             state,
             mirrored: None,
         };
-        context.send(disk, PeerMessage::CatchUpOffer(offer))
+        context.send(disk, PeerMessage::CatchUpOffer(Box::new(offer)))
     }
 }

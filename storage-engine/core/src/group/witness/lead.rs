@@ -140,6 +140,7 @@ impl Group {
     }
 
     /// Time passes.
+    #[cold]
     pub(in crate::group) fn tick_mirroring(&mut self, context: &mut DiskContext) {
         let room: Option<Room> = self.witness_room(context);
         let Some(mirroring) = &mut self.witnessing.mirroring else {
@@ -209,7 +210,7 @@ impl Group {
     }
 
     /// A follower has answered.
-    #[inline]
+    #[cold]
     pub(in crate::group) fn note_answer_for_mirroring(&mut self, context: &DiskContext, wire: &RaftMessage) {
         let is_current: bool = wire.term.get() == self.term();
         let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| is_current) else {

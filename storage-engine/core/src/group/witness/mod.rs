@@ -86,6 +86,12 @@ impl Witnessing {
 }
 
 impl Group {
+    /// Whether the replica is a witness, or leads a group that has one. The others skip all of this module in their hot paths.
+    #[inline]
+    pub(super) const fn deals_with_witness(&self) -> bool {
+        self.witnessing.is_leading() | self.map.is_witness()
+    }
+
     /// A data replica never stores an entry without its payload.
     #[inline]
     pub(super) fn may_store(&self, append: &RaftMessage) -> bool {
@@ -93,21 +99,19 @@ impl Group {
     }
 
     /// Takes the mirrored entry from a message of the leader.
-    #[inline]
+    #[cold]
     pub(super) fn hear_mirrored(&mut self, context: &DiskContext, wire: &RaftMessage) {
-        if self.map.is_witness() {
-            let index: LogIndex = match mutated!(context.seeded, WitnessFreesAtCommit) {
-                true => LogIndex(u64::MAX),
-                false => wire.reject_hint,
-            };
-            let term: Term = wire.commit_term;
-            self.witnessing.timeouts = 0;
-            self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
-        }
+        let index: LogIndex = match mutated!(context.seeded, WitnessFreesAtCommit) {
+            true => LogIndex(u64::MAX),
+            false => wire.reject_hint,
+        };
+        let term: Term = wire.commit_term;
+        self.witnessing.timeouts = 0;
+        self.witnessing.told = self.witnessing.told.max(Some(EntryId { index, term }));
     }
 
     /// Called after entries were applied or proposed.
-    #[inline]
+    #[cold]
     pub(super) fn follow_mirrored(&mut self, context: &mut DiskContext) {
         self.watch_data_voters(context);
         if let Some(told) = self.witnessing.told {
@@ -129,9 +133,9 @@ impl Group {
     }
 
     /// A message is about to be stepped. If it asks for a vote that this witness must refuse, the witness has to lead for a moment.
-    #[inline]
+    #[cold]
     pub(super) fn note_candidate(&mut self, context: &DiskContext, wire: &RaftMessage) {
-        if !self.map.is_witness() || !matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
+        if !matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
             return;
         }
         let raft = &mut self.node.raft;
@@ -149,7 +153,7 @@ impl Group {
     }
 
     /// A witness that leads sends no elided entry on, and hands over as soon as it can.
-    #[inline]
+    #[cold]
     pub(super) fn hand_over_from_witness(&mut self, context: &mut DiskContext) {
         let Some(mirrored) = self.map.mirrored().filter(|_| self.is_leader()) else {
             return;

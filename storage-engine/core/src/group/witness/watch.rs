@@ -76,7 +76,7 @@ impl Watch {
 
 impl Group {
     /// Advances the mirrored index, and decides whether witnesses get payload.
-    #[inline]
+    #[cold]
     pub(in crate::group) fn watch_data_voters(&mut self, context: &mut DiskContext) {
         if self.witnessing.is_leading() && self.is_leader() {
             self.advance_mirrored(context);
