@@ -15,7 +15,7 @@ use crate::commands::{clones, deletion, drains};
 use crate::limits::check_members;
 use crate::limits::{META_MEMBERS, check_replicas};
 use crate::records::{VolumePhase, VolumeRecord};
-use crate::shape::Shape;
+use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Three data replicas and a witness, between the counts 2 and 3.
 const WITNESS_STEP_MEMBERS_MAX: usize = 4;
@@ -42,15 +42,23 @@ pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, D
 /// Checks the members that a step towards the count `to` leaves.
 fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Option<usize>) -> Result<(), Refusal> {
     let count: usize = (before.len() + coming).saturating_sub(going.len());
+    let shape: Shape = Shape::of(before);
+    let data_left: usize = before
+        .iter()
+        .filter(|member| !member.is_witness() && !going.contains(&member.replica))
+        .count();
     match to {
-        Some(to) if Shape::of(before).involves_witness(to) => {
-            let mut left = before.iter().filter(|member| !going.contains(&member.replica));
-            if count > WITNESS_STEP_MEMBERS_MAX || left.all(Member::is_witness) {
-                let rule: &str = "a step beside a witness keeps a data replica, and leaves at most four members";
+        // A late copy of an earlier plan must not take the second data replica.
+        Some(to) if shape.involves_witness(to) => {
+            if count > WITNESS_STEP_MEMBERS_MAX || data_left < shape.data.min(to).min(WITNESS_COUNT) {
+                let rule: &str =
+                    "a step beside a witness keeps the data replicas that it needs, and leaves at most four members";
                 return Err(invalid("replicas", count, rule));
             }
             Ok(())
         }
+        // Only a replica that has lost its data is removed like this, to be rebuilt on its own disk.
+        None if shape.witnesses > 0 && (coming, going.len()) == (0, 1) && data_left > 0 => Ok(()),
         // A replica that is rebuilt on its own disk goes before its successor comes.
         Some(to) if to > 1 && going.len() == 1 && count == to - 1 => Ok(()),
         _ => check_members(count),

@@ -177,13 +177,22 @@ pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) 
     let is_usable: bool = seen.serves(member.disk) && !catalogue.is_given_up(member.disk);
     let mut others = group.members.iter().filter(|other| *other != member);
     let are_others_well: bool = others.all(|other| seen.trouble(group, other).is_none());
-    let command = Command::from(PlacementCommand::SetCount {
-        group: group.id,
-        from: Some(count),
-        to: count,
-        coming: Vec::new(),
-        going: vec![member.replica],
-    });
+    let (coming, going): Step = (Vec::new(), vec![member.replica]);
+    let command: Command = match Shape::of(&group.members).witnesses {
+        0 => PlacementCommand::SetCount {
+            group: group.id,
+            from: Some(count),
+            to: count,
+            coming,
+            going,
+        }
+        .into(),
+        _ => Command::SetReplicas {
+            group: group.id,
+            coming,
+            going,
+        },
+    };
     let is_due: bool = seen.is_void(member) && is_usable && are_others_well && seen.without_placement.is_empty();
     (is_due && decide(catalogue, &command).is_ok()).then_some(command)
 }

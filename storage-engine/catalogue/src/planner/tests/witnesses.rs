@@ -4,7 +4,9 @@ use cairn_api::ids::GroupId;
 use cairn_core::event::Member;
 
 use super::Scene;
+use crate::decide::decide;
 use crate::shape::{Shape, WITNESS_POOL};
+use crate::{Command, PlacementCommand};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
@@ -88,4 +90,23 @@ fn a_witness_leaves_the_zone_of_a_replica() {
         scene.settle();
     }
     assert_eq!(scene.witness_nodes(), [4]);
+}
+
+#[test]
+fn the_second_data_replica_goes_only_to_be_rebuilt_on_its_disk() {
+    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    scene.reach_count(2);
+    let second: Member = scene.catalogue.volumes[&VOLUME].members()[1];
+    let late: Command = Command::from(PlacementCommand::SetCount {
+        group: VOLUME,
+        from: Some(2),
+        to: 2,
+        coming: Vec::new(),
+        going: vec![second.replica],
+    });
+    assert!(!second.is_witness() && decide(&scene.catalogue, &late).is_err());
+    scene.void.insert(second.replica);
+    scene.settle();
+    assert_eq!(scene.shape(), Shape::wanted(2), "{}", scene.waiting());
+    assert!(!scene.catalogue.volumes[&VOLUME].members().contains(&second));
 }
