@@ -189,7 +189,9 @@ impl Group {
             return false;
         }
         if state == ProgressState::Probe {
-            wire.entries.retain(|entry| entry.index.get() < withheld);
+            // A learner may not know yet that it is a witness, and would then ignore elided entries instead of rejecting them.
+            let is_voter: bool = self.members.applied().is_voter(wire.to);
+            wire.entries.retain(|entry| is_voter && entry.index.get() < withheld);
         }
         let is_elided =
             |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);
