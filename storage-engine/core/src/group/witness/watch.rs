@@ -13,6 +13,7 @@ use std::time::Duration;
 use cairn_api::ids::ReplicaId;
 use cairn_format::entry::ENTRY_BLOCKS_MAX;
 use cairn_format::member::Member;
+use raft::Progress;
 
 use crate::disk::DiskContext;
 use crate::group::leader_transfer::{CLOSE_BYTES_MAX, SERVICE_TIME_MIN, SERVICE_TIME_RATIO};
@@ -161,7 +162,7 @@ impl Group {
         own >= SERVICE_TIME_MIN && others.any(|other| !other.is_zero() && other <= own / SERVICE_TIME_RATIO)
     }
 
-    /// Whether writes would have to wait for the voter to return, or to catch up. A new leader does not know yet how far it is.
+    /// Whether writes would have to wait for the voter to return, or to catch up. A new leader knows that only once its probes fail.
     fn is_away(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
         if voter.replica != self.replica && !context.links.is_up(voter.disk) {
             watch.is_returning = true;
@@ -169,7 +170,11 @@ impl Group {
         }
         let (matched, committed): (u64, u64) = (self.matched(voter.replica), self.node.raft.raft_log.committed);
         let log: &GroupLog = self.node.store();
-        if matched == 0 || (!watch.is_returning && matched >= log.truncated()) {
+        if matched == 0 {
+            let progress: Option<&Progress> = self.node.raft.prs().get(voter.replica.get());
+            return progress.is_some_and(|progress| progress.next_idx <= log.truncated());
+        }
+        if !watch.is_returning && matched >= log.truncated() {
             return false;
         }
         let is_far: bool = matched < committed
