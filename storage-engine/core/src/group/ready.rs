@@ -144,6 +144,11 @@ impl Group {
             );
             self.finish_salvage(context);
         }
+        self.advance_after_ready(context);
+    }
+
+    #[inline]
+    fn advance_after_ready(&mut self, context: &mut DiskContext) {
         self.acknowledge_committed(context);
         if self.deals_with_witness() {
             self.follow_mirrored(context);

@@ -189,9 +189,9 @@ impl Group {
             return false;
         }
         if state == ProgressState::Probe {
-            // A learner may not know yet that it is a witness, and would then ignore elided entries instead of rejecting them.
-            let is_voter: bool = self.members.applied().is_voter(wire.to);
-            wire.entries.retain(|entry| is_voter && entry.index.get() < withheld);
+            // A new learner does not know that it is a witness, and would ignore elided entries instead of rejecting them.
+            let knows: bool = self.members.applied().is_voter(wire.to) || self.matched(wire.to) > 0;
+            wire.entries.retain(|entry| knows && entry.index.get() < withheld);
         }
         let is_elided =
             |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);
