@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::lost::may_have_placeholder;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
@@ -186,7 +186,10 @@ impl Group {
                 .iter()
                 .take_while(|(id, _)| *id < own)
                 .count();
-            let staged = self.persistence.staged.get_mut(next).filter(|(id, _)| *id == own);
+            // A witness may have been sent the entry whole too, after the elided one.
+            let is_own =
+                |id: EntryId| id == own && !(self.map.is_witness() && EntryHeader::is_elided(header_of(&entry)));
+            let staged = self.persistence.staged.get_mut(next).filter(|(id, _)| is_own(*id));
             let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
                 context.log.unreserve(&payload);
