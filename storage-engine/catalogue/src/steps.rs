@@ -168,8 +168,9 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     if replica_move.step == MoveStep::Make || members.was_removed(joining) && !withdraws {
         return None;
     }
-    // Newcomers that failed would take up the places that a group has.
-    if let Some(failed) = leaving.clone().find(|replica| !members.is_voter(*replica)) {
+    // Newcomers that failed would take up the places that a group has. A demoted member stays while its move can be cancelled.
+    let may_stay: bool = members.all().any(Member::is_witness) && group.can_cancel(replica_move);
+    if let Some(failed) = leaving.clone().find(|replica| !may_stay && !members.is_voter(*replica)) {
         return Some(change(status, MemberChange::Remove(failed)));
     }
     if withdraws && members.was_removed(joining) {
