@@ -10,6 +10,7 @@ use cairn_api::units::ByteSize;
 use cairn_core::event::{Member, MemberKind};
 
 use super::needs::{self, Need};
+pub use super::targets::NOT_DROPPED_YET;
 use super::targets::Targets;
 use super::{counts, forecast, room};
 use crate::catalogue::Catalogue;
@@ -256,7 +257,33 @@ pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool
     can_leave(&changed, seen, disk)
 }
 
-/// Places for so many more replicas than the group will have when its moves are done.
+/// The first step of a change of the replica count. It is empty if it only waits for removed replicas to be deleted: the planner takes it then.
+fn first_step<Step: Default>(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    group: &Group<'_>,
+    step: impl Fn(&mut Targets<'_>, &Group<'_>) -> Result<Step, String>,
+) -> Result<Step, String> {
+    let attempt = |group: &Group<'_>| {
+        step(
+            &mut forecast::promised(catalogue, seen, |other| other.id == group.id),
+            group,
+        )
+    };
+    attempt(group).or_else(|_| {
+        let changes: MemberChanges = MemberChanges {
+            removed: Vec::new(),
+            ..group.changes.clone()
+        };
+        let later: Group<'_> = Group {
+            changes: &changes,
+            ..group.clone()
+        };
+        attempt(&later).map(|_| Step::default())
+    })
+}
+
+/// Places for so many more replicas than the group will have when its moves are done. None, while they still hold removed replicas.
 pub fn more_replicas(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -272,7 +299,9 @@ pub fn more_replicas(
         changes: &changes,
         ..group.clone()
     };
-    forecast::promised(catalogue, seen, |other| other.id == group.id).add(&settled, &vec![MemberKind::Data; more])
+    first_step(catalogue, seen, &settled, |targets, group| {
+        targets.add(group, &vec![MemberKind::Data; more])
+    })
 }
 
 /// Admits a replica count that involves a witness, and gives the command that stores it with its first step.
@@ -284,11 +313,9 @@ pub fn count_with_witness(
 ) -> Result<Command, String> {
     let is_due: bool = !group.changes.is_under_way() && Shape::of(&group.members) != Shape::wanted(to as usize);
     let (coming, going): counts::Step = match is_due {
-        true => counts::step(
-            &mut forecast::promised(catalogue, seen, |other| other.id == group.id),
-            group,
-            to,
-        )?,
+        true => first_step(catalogue, seen, group, |targets, group| {
+            counts::step(targets, group, to)
+        })?,
         false => Default::default(),
     };
     Ok(PlacementCommand::SetCount {

@@ -140,6 +140,7 @@ pub(super) fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'
         .iter()
         .copied()
         .filter(|member| Some(*member) != near && Some(member.node) != followed)
+        .filter(|member| !super::counts::holds_second_copy(group, member))
         .collect()
 }
 

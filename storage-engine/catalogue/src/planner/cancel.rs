@@ -10,7 +10,7 @@ use cairn_core::event::Member;
 
 use super::needs::{self, Need};
 use super::targets::Targets;
-use super::{Planner, Proposal};
+use super::{Planner, Proposal, counts};
 use crate::shape::Shape;
 
 use crate::command::{Command, MaintenanceCommand, PlacementCommand};
@@ -82,6 +82,9 @@ impl Planner {
         if is_missing || needs::evicts(targets.catalogue, group, new).is_some() {
             return Some("the new replica's disk is missing, or is to be emptied");
         }
+        if counts::holds_second_copy(group, new) {
+            return Some(counts::SINGLE_REPLICA);
+        }
         targets
             .seen
             .replicas
@@ -106,4 +109,5 @@ fn blocks_rebuild(targets: &Targets<'_>, group: &Group<'_>, replica_move: &Repli
         .iter()
         .filter(|member| targets.is_lost(group, member) && !group.changes.is_leaving(member.replica));
     lost.any(|member| needs::place_for(targets, &settled, Need::Lost, member).is_ok())
+        || counts::holds_second_copy(group, &replica_move.joining) && counts::has_places(targets, &settled)
 }

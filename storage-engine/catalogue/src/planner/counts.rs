@@ -29,6 +29,16 @@ const RECORDS_MAX: usize = 64;
 pub(super) const NO_QUORUM: &str =
     "the volume has no quorum, which is needed to build a new replica: bring its nodes back";
 
+/// Why a witness cannot move.
+pub(super) const SINGLE_REPLICA: &str =
+    "the volume needs its second replica first: until then the witness holds the second copy";
+
+/// Whether the member is a witness beside a single data replica, with no other on its way. A successor could never catch up, because
+/// only a second data replica lets a witness do without what the present one has stored.
+pub(super) fn holds_second_copy(group: &Group<'_>, member: &Member) -> bool {
+    member.is_witness() && group.all().filter(|own| !own.is_witness()).count() < WITNESS_COUNT
+}
+
 /// Stores where the volumes of earlier releases are, as where they belong.
 pub(super) fn complete_records(catalogue: &Catalogue) -> Vec<Proposal> {
     let volumes = catalogue
@@ -121,6 +131,11 @@ pub(super) fn step(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
         }
     }
     Ok((Vec::new(), surplus(targets, group, excess(shape, count as usize))?))
+}
+
+/// Whether the group has too few members, and there are disks for the next ones.
+pub(super) fn has_places(targets: &Targets<'_>, group: &Group<'_>) -> bool {
+    unmet(group).is_some_and(|count| targets.places(group, &next_kinds(&group.members, count)).is_ok())
 }
 
 /// Whether the group has too few members, and the next ones could be added.

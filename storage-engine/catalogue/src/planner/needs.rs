@@ -401,7 +401,9 @@ impl Planner {
             meta::plan(targets, group)
         } else {
             let (count, shape): (u32, Shape) = (counts::unmet(group)?, Shape::of(&group.members));
-            let is_wanted = |member: &Member| !member.is_witness() || count as usize == WITNESS_COUNT;
+            let is_wanted = |member: &Member| {
+                !member.is_witness() || (count as usize, shape.data) == (WITNESS_COUNT, WITNESS_COUNT)
+            };
             if needs
                 .first()
                 .is_some_and(|(need, member)| *need == Need::Lost && is_wanted(member) && shape.data <= count as usize)
@@ -451,6 +453,9 @@ impl Planner {
 fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> Result<Vec<Command>, String> {
     if targets.seen.leader(group).is_none() {
         return Err(counts::NO_QUORUM.to_owned());
+    }
+    if counts::holds_second_copy(group, member) {
+        return Err(counts::SINGLE_REPLICA.to_owned());
     }
     let pool: Option<&str> = pool_for(targets, group, need, member);
     if need == Need::Failing && targets.evacuated.is_some_and(|disk| disk != member.disk.whole()) {

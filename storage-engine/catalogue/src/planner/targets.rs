@@ -32,6 +32,10 @@ const SMALL_MOVES_MAX: usize = 8;
 /// as long as they copy no more than this together.
 const SMALL_BYTES_MAX: u64 = 256 << 20;
 
+/// Why a disk that is free otherwise cannot take a replica.
+pub const NOT_DROPPED_YET: &str =
+    "the disks that could take it still hold a removed replica of it: wait until that is deleted, or add a node";
+
 /// The moves into a disk, or out of it.
 #[derive(Clone, Copy, Default)]
 struct Traffic {
@@ -164,7 +168,7 @@ impl<'a> Targets<'a> {
         };
         let in_pool = || pool.map(|pool| format!(" in pool '{pool}'")).unwrap_or_default();
         let is_free = |own: &Candidate<'a>| {
-            !group.occupies(own.disk.id)
+            !group.changes.has_on(&group.members, own.disk.id)
                 && group
                     .planned()
                     .all(|other| other == member || other.node != own.node.id)
@@ -173,6 +177,7 @@ impl<'a> Targets<'a> {
             &|own| pool.is_none_or(|pool| layout::is_in_pool(member.kind, &own.disk.pool, pool)) && is_free(own),
             &|| format!("no other node has a healthy disk with free space{}: add one", in_pool()),
         )?;
+        keep(&|own| !group.occupies(own.disk.id), &|| NOT_DROPPED_YET.to_owned())?;
         keep(
             &|own| !own.node.drain.is_permitted && !own.node.drain.retires() && is_wanted(own),
             &|| {

@@ -89,7 +89,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     let is_stored: bool =
         volume.policy.replicas.is_some() || feature_gates::are_known(engine, catalogue, Feature::Placement);
     let (mut coming, mut going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = Default::default();
-    if wanted > planned.max(members).max(volume.replicas_wanted()) {
+    let grows: bool = wanted > planned.max(members).max(volume.replicas_wanted());
+    if grows {
         let disks: Vec<DiskId> = group.planned().map(|member| member.disk).collect();
         let wish = PlacementRequest {
             beside: &disks,
@@ -98,13 +99,17 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
             ..PlacementRequest::new(wanted - planned, catalogue.pool_of(volume))
         };
         pools::check_nodes(catalogue, seen, &wish)?;
-        coming = admission::more_replicas(catalogue, seen, &group, wanted - planned).map_err(|why| {
-            Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
-        })?;
+        let refused = |why: &str| cannot_get(name, wanted, why);
+        coming = admission::more_replicas(catalogue, seen, &group, wanted - planned).map_err(|why| refused(&why))?;
+        if coming.is_empty() && !is_stored {
+            return Err(refused(admission::NOT_DROPPED_YET));
+        }
     } else if wanted < planned {
         going = least_useful(engine, catalogue, volume, planned - wanted).await;
     }
-    let more: u64 = volume.size_bytes.saturating_mul(coming.len() as u64);
+    let more: u64 = volume
+        .size_bytes
+        .saturating_mul(if grows { wanted - planned } else { 0 } as u64);
     let _admitted = overcommit::admit(engine, |view| Some((view.pool_of(volume).to_owned(), more))).await?;
     let command: Command = if is_stored {
         if group.changes.is_under_way() {
@@ -128,6 +133,10 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     };
     exempt::execute(engine, &command, actor).await?;
     Ok(())
+}
+
+fn cannot_get(name: &str, wanted: usize, why: &str) -> Status {
+    Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
 }
 
 fn require_quorum(seen: &Observation, group: &Group<'_>, name: &str) -> Result<(), Status> {
@@ -157,9 +166,8 @@ async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasReq
         };
         pools::check_nodes(catalogue, seen, &wish)?;
     }
-    let command: Command = admission::count_with_witness(catalogue, seen, &group, request.replicas).map_err(|why| {
-        Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
-    })?;
+    let command: Command = admission::count_with_witness(catalogue, seen, &group, request.replicas)
+        .map_err(|why| cannot_get(name, wanted, &why))?;
     let bytes: u64 = volume.size_bytes.saturating_mul(more as u64);
     let _admitted = overcommit::admit(engine, |view| Some((view.pool_of(volume).to_owned(), bytes))).await?;
     exempt::execute(engine, &command, request.actor()).await?;

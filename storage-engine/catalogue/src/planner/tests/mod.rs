@@ -223,37 +223,46 @@ impl Scene {
         check_counts(&self.catalogue);
     }
 
+    fn end_moves(&mut self) {
+        let revision: LogIndex = self.catalogue.applied;
+        let changing = self
+            .catalogue
+            .moves()
+            .map(|(group, own)| (group, &own.joining))
+            .chain(self.catalogue.departing());
+        let changing: Vec<(GroupId, ReplicaId)> = changing.map(|(group, member)| (group, member.replica)).collect();
+        for (group, joining) in changing {
+            self.run(Command::AdvanceMove {
+                group,
+                joining,
+                step: MoveStep::Settled,
+                revision,
+            });
+        }
+    }
+
+    fn drop_removed(&mut self) {
+        let removed: Vec<(GroupId, ReplicaId)> = self
+            .catalogue
+            .removed()
+            .map(|(group, member)| (group, member.replica))
+            .collect();
+        for (group, replica) in removed {
+            self.run(Command::ReportReplica {
+                group,
+                replica,
+                dropped: true,
+            });
+        }
+    }
+
     /// Looks and ends all moves, until the catalogue stays as it is.
     fn settle(&mut self) {
         for _ in 0..500 {
             let before: LogIndex = self.catalogue.applied;
             self.look(0);
-            let changing = self
-                .catalogue
-                .moves()
-                .map(|(group, own)| (group, &own.joining))
-                .chain(self.catalogue.departing());
-            let changing: Vec<(GroupId, ReplicaId)> = changing.map(|(group, member)| (group, member.replica)).collect();
-            for (group, joining) in changing {
-                self.run(Command::AdvanceMove {
-                    group,
-                    joining,
-                    step: MoveStep::Settled,
-                    revision: before,
-                });
-            }
-            let removed: Vec<(GroupId, ReplicaId)> = self
-                .catalogue
-                .removed()
-                .map(|(group, member)| (group, member.replica))
-                .collect();
-            for (group, replica) in removed {
-                self.run(Command::ReportReplica {
-                    group,
-                    replica,
-                    dropped: true,
-                });
-            }
+            self.end_moves();
+            self.drop_removed();
             if self.catalogue.applied == before {
                 return;
             }

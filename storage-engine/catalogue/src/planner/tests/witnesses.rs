@@ -5,6 +5,10 @@ use cairn_core::event::Member;
 
 use super::Scene;
 use crate::decide::decide;
+use crate::group::Group;
+use crate::observation::Observation;
+use crate::planner::admission;
+use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
 use crate::{Command, PlacementCommand};
 
@@ -109,4 +113,63 @@ fn the_second_data_replica_goes_only_to_be_rebuilt_on_its_disk() {
     scene.settle();
     assert_eq!(scene.shape(), Shape::wanted(2), "{}", scene.waiting());
     assert!(!scene.catalogue.volumes[&VOLUME].members().contains(&second));
+}
+
+#[test]
+fn a_witness_moves_only_after_the_second_replica_is_back() {
+    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    scene.reach_count(2);
+    let [_, second, witness]: [Member; 3] = scene.catalogue.volumes[&VOLUME].members().try_into().unwrap();
+    let spare: u8 = (1..=4).find(|own| !scene.nodes_of(VOLUME).contains(own)).unwrap();
+    scene.run(Command::SetReplicas {
+        group: VOLUME,
+        coming: Vec::new(),
+        going: vec![second.replica],
+    });
+    scene.end_moves();
+    scene.run(Command::MoveReplica {
+        group: VOLUME,
+        replica: witness.replica,
+        place: (node(spare), disk(spare)),
+    });
+    scene.look(0);
+    assert_eq!(scene.catalogue.moves().count(), 0, "it could never finish");
+    scene.end_moves();
+    scene.drop_removed();
+    scene.void.insert(witness.replica);
+    scene.look(0);
+    let coming: Vec<Member> = Vec::from_iter(scene.catalogue.group(VOLUME).unwrap().coming().copied());
+    assert!(matches!(coming[..], [only] if !only.is_witness()), "{coming:?}");
+    scene.settle();
+    assert_eq!(scene.shape(), Shape::wanted(2));
+    assert!(!scene.catalogue.volumes[&VOLUME].members().contains(&witness));
+}
+
+#[test]
+fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
+    for count in [2, 3] {
+        let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+        scene.made();
+        scene.set_count(VOLUME, 1);
+        scene.look(0);
+        scene.end_moves();
+        let (seen, group): (Observation, Group<'_>) = (scene.seen(), scene.catalogue.group(VOLUME).unwrap());
+        assert_eq!(group.changes.removed.len(), 2);
+        assert_eq!(
+            admission::more_replicas(&scene.catalogue, &seen, &group, 2),
+            Ok(Vec::new())
+        );
+        assert!(admission::more_replicas(&scene.catalogue, &seen, &group, 4).is_err());
+        let command: Command = admission::count_with_witness(&scene.catalogue, &seen, &group, count).unwrap();
+        scene.run(command);
+        scene.look(0);
+        assert!(
+            scene.waiting().contains(admission::NOT_DROPPED_YET),
+            "{}",
+            scene.waiting()
+        );
+        scene.drop_removed();
+        scene.settle();
+        assert_eq!(scene.shape(), Shape::wanted(count as usize));
+    }
 }
