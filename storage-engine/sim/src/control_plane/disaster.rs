@@ -275,8 +275,16 @@ impl World {
             let has_quorum: bool = self.memberships.get(&group).is_some_and(|members| {
                 left.iter().filter(|own| members.is_voter(own.replica)).count() * 2 > members.voters.len()
             });
-            let lacks_data =
-                |own: &&GroupStatus| own.mirrored.is_some() || Remains::of(member(0, own.replica), own, &[]).is_empty();
+            // A replica that has left its group can only be exported.
+            let has_left = |own: &GroupStatus| {
+                self.memberships
+                    .get(&group)
+                    .is_some_and(|members| members.was_removed(own.replica))
+                    && volume.salvageable().iter().all(|known| known.replica != own.replica)
+            };
+            let lacks_data = |own: &&GroupStatus| {
+                own.mirrored.is_some() || has_left(own) || Remains::of(member(0, own.replica), own, &[]).is_empty()
+            };
             if self.deleted.contains(&group) || left.iter().all(lacks_data) {
                 self.delete_volume(group);
             } else if !has_quorum {
