@@ -183,6 +183,8 @@ pub struct Observation {
     pub without_placement: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::PlacementCommand::Regrow`].
     pub without_regrowth: BTreeSet<NodeId>,
+    /// Nodes that know no witnesses, and so can have no member of a group with one.
+    pub without_witness: BTreeSet<NodeId>,
     /// The replicas that were found.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }

@@ -64,6 +64,8 @@ pub struct PlacementRequest<'a> {
     pub size_bytes: u64,
     /// Disks that have a replica already.
     pub beside: &'a [DiskId],
+    /// Disks that can take a witness, but no data.
+    pub without_room: &'a [DiskId],
     /// No zone may have so many that the volume would stop without it.
     pub is_strict: bool,
     /// Replicas are only in these zones; anywhere if there are none.
@@ -80,6 +82,7 @@ impl<'a> PlacementRequest<'a> {
             near: &[],
             size_bytes: 0,
             beside: &[],
+            without_room: &[],
             zones: &[],
             is_strict: false,
         }
@@ -192,6 +195,7 @@ fn allowed<'l, 'a>(
     let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
     let mut candidates: Vec<&Candidate<'a>> = layout.candidates(taken);
     candidates.retain(|own| wish.allows(own.node.zone()) && layout::is_in_pool(kind, &own.disk.pool, wish.pool));
+    candidates.retain(|own| kind == MemberKind::Witness || !wish.without_room.contains(&own.disk.id));
     candidates.retain(|own| !wish.is_strict || layout.is_spread(own, taken, all));
     candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
     candidates
@@ -209,7 +213,10 @@ fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>)
             })
             .collect();
         let node = disks.first()?.node;
-        let state: String = match (&report.disks, disks.iter().map(|own| own.free_bytes).sum()) {
+        let roomy = disks
+            .iter()
+            .filter(|own| own.disk.pool != wish.pool || !wish.without_room.contains(&own.disk.id));
+        let state: String = match (&report.disks, roomy.map(|own| own.free_bytes).sum()) {
             _ if !wish.allows(node.zone()) => format!("in zone '{}', not in {}", node.zone(), wish.zones.join(" or ")),
             (Err(problem), _) => problem.clone(),
             _ if seen.isolated.contains(&node.id) => "is cut off from the replication network".to_owned(),

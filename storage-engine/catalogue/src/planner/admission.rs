@@ -21,7 +21,7 @@ use crate::member_changes::MemberChanges;
 use crate::observation::Observation;
 use crate::policy::{DrainRequest, PolicyChange};
 use crate::records::VolumeRecord;
-use crate::shape::{Shape, WITNESS_POOL};
+use crate::shape::{Shape, WITNESS_COUNT, WITNESS_POOL};
 
 /// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
 /// What a snapshot holds is estimated from above, unless it was `measured`.
@@ -118,17 +118,11 @@ fn room_for_writes(catalogue: &Catalogue, seen: &Observation, writes: &[(&Volume
     Ok(())
 }
 
-/// The observation in which only those disks take replicas that have room for so much data, to place a restore with.
-pub fn with_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Observation {
+/// The disks that have no room for so much data, and so can take only the witness of a restore.
+pub fn without_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Vec<DiskId> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
-    let spare = |own: &Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id));
-    let mut roomy: Observation = seen.clone();
-    for report in &mut roomy.nodes {
-        if let Ok(disks) = &mut report.disks {
-            disks.retain(|(disk, _)| targets.layout.disks.get(disk).is_some_and(|own| spare(own) >= bytes));
-        }
-    }
-    roomy
+    let is_full = |own: &&Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id)) < bytes;
+    Vec::from_iter(targets.layout.disks.values().filter(is_full).map(|own| own.disk.id))
 }
 
 /// Admits a move to a pool if every replica finds a place there.
@@ -352,6 +346,12 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
         let (Some(volume), Some(member)) = (group.volume, group.planned().find(|member| member.disk == old)) else {
             continue;
         };
+        if targets.is_too_old_for_witness(&group, to.node.id) {
+            return Err(format!(
+                "volume '{}' has a witness, which the engine of node {} does not know: upgrade it first",
+                volume.name, to.node.name
+            ));
+        }
         if !(member.is_witness() && to.disk.pool == WITNESS_POOL) {
             check_pool(catalogue, volume, from, to)?;
         }
@@ -443,6 +443,10 @@ pub fn requested_move(
     }
     if !seen.has_quorum(&group) {
         return Err(counts::NO_QUORUM.to_owned());
+    }
+    let is_current = |own: &&Member| !own.is_witness() && seen.trouble(&group, own).is_none();
+    if member.is_witness() && group.members.iter().filter(is_current).count() < WITNESS_COUNT {
+        return Err(counts::SINGLE_REPLICA.to_owned());
     }
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |other| other.id == id);
     let is_meant = |node: NodeId| to.map_or(node != from, |to| node == to);

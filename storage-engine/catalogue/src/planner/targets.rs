@@ -20,6 +20,7 @@ use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
 use crate::observation::Observation;
 use crate::records::VolumeRecord;
+use crate::shape::{WITNESS_COUNT, WITNESS_POOL};
 
 /// So much of a disk's capacity stays free of moves, as a divisor.
 const RESERVE: u64 = 10;
@@ -51,6 +52,15 @@ impl Traffic {
     const fn add(&mut self, bytes: u64) {
         self.moves += 1;
         self.bytes += bytes;
+    }
+}
+
+/// The pools that could take a member, as the end of a sentence.
+fn in_pool(pool: Option<&str>, member: &Member) -> String {
+    match pool {
+        Some(pool) if member.is_witness() => format!(" in pool '{pool}' or '{WITNESS_POOL}'"),
+        Some(pool) => format!(" in pool '{pool}'"),
+        None => String::new(),
     }
 }
 
@@ -166,7 +176,7 @@ impl<'a> Targets<'a> {
             found.retain(|own| holds(own));
             if found.is_empty() { Err(otherwise()) } else { Ok(()) }
         };
-        let in_pool = || pool.map(|pool| format!(" in pool '{pool}'")).unwrap_or_default();
+        let in_pool = || in_pool(pool, member);
         let is_free = |own: &Candidate<'a>| {
             !group.changes.has_on(&group.members, own.disk.id)
                 && group
@@ -196,6 +206,7 @@ impl<'a> Targets<'a> {
             })?;
         }
         let opens_log = |node: NodeId| match group.volume {
+            Some(_) if self.is_too_old_for_witness(group, node) => false,
             Some(_) => group.changes.generation() == 0 || !self.seen.without_placement.contains(&node),
             None => self.reads_log(node),
         };
@@ -293,6 +304,13 @@ impl<'a> Targets<'a> {
                 .foreseen
                 .get(&volume.group)
                 .is_some_and(|disks| disks.contains(&disk))
+    }
+
+    /// Whether the group has a witness, or is to get one, and the node's engine knows none.
+    pub(super) fn is_too_old_for_witness(&self, group: &Group<'_>, node: NodeId) -> bool {
+        let involves =
+            |volume: &VolumeRecord| group.all().any(Member::is_witness) || volume.replicas_wanted() == WITNESS_COUNT;
+        self.seen.without_witness.contains(&node) && group.volume.is_some_and(involves)
     }
 
     /// Whether the node knows all commands that the meta group's log may hold.

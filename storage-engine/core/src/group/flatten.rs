@@ -193,7 +193,7 @@ impl Group {
         let has_room = |room: Room| room.room_blocks >= needed;
         plan.crcs.is_empty()
             || (self.all_have(context, has_room)
-                && !self.spares_witness(context)
+                && !self.spares_witness(context, false)
                 && !context.is_log_full(self.spec.group)
                 && self.claim_free(context, needed))
     }

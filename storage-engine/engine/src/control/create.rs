@@ -15,7 +15,7 @@ use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::planner::admission::with_room_for;
+use cairn_catalogue::planner::admission::without_room_for;
 use cairn_catalogue::shape::WITNESS_COUNT;
 use cairn_catalogue::{
     Catalogue, Command, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, Terms,
@@ -183,22 +183,23 @@ async fn plan(
         return Ok(Creation::Exists(group));
     }
     let near = convert::nodes_named(&catalogue, &request.near)?;
+    let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
     let wish = PlacementRequest {
         near: &near,
+        without_room: &turn.map_or_else(Vec::new, |turn| without_room_for(&catalogue, &turn.seen, data_bytes)),
         zones: request.terms.as_ref().map_or(&[], |terms| &terms.zones),
         is_strict: request.strict_spread,
         // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
         size_bytes: if request.near_only { 0 } else { request.size_bytes },
         ..PlacementRequest::of_volume(replicas, &request.pool)
     };
-    let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
     let place = |seen: Observation, told: &[observe::Answer]| {
         pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
             .map(|places| (seen, places))
             .map_err(|status| explained(status, data_bytes, told))
     };
     let (seen, places): Placed = if let Some(turn) = turn {
-        place(with_room_for(&catalogue, &turn.seen, data_bytes), &[])?
+        place(turn.seen.clone(), &[])?
     } else if let Some(placed) = place_by_reports(engine, &catalogue, wish, request.near_only).await {
         placed
     } else {

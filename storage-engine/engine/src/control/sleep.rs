@@ -11,7 +11,7 @@ use cairn_api::state::Operation;
 use cairn_catalogue::SnapshotPhase;
 use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
+use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
 use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
 use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
@@ -267,6 +267,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
         ));
     }
     let wish: PlacementRequest<'_> = PlacementRequest {
+        without_room: &without_room_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
         zones: &policy.terms.zones,
         is_strict: policy.is_strict,
         ..PlacementRequest::of_volume(
@@ -274,13 +275,8 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
             policy.wanted_pool().unwrap_or_default(),
         )
     };
-    let places: Vec<(NodeId, DiskId)> = pools::place_new(
-        &turn.catalogue,
-        with_room_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
-        wish,
-        false,
-    )
-    .map_err(|status| stuck(status.message()))?;
+    let places: Vec<(NodeId, DiskId)> =
+        pools::place_new(&turn.catalogue, turn.seen.clone(), wish, false).map_err(|status| stuck(status.message()))?;
     replace(
         engine,
         volume,

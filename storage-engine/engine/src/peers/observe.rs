@@ -142,6 +142,9 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         without_placement: feature_gates::older_than(engine, catalogue, Feature::Placement)
             .map(|node| node.id)
             .collect(),
+        without_witness: feature_gates::older_than(engine, catalogue, Feature::Witness)
+            .map(|node| node.id)
+            .collect(),
         without_regrowth: feature_gates::older_than(engine, catalogue, Feature::SalvageWithClones)
             .map(|node| node.id)
             .collect(),

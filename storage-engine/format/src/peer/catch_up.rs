@@ -6,12 +6,13 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use super::decode::{Decoder, damaged};
 use super::encode::{
-    Encoder, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST, MESSAGE_STREAM_REPLY,
-    MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
+    Encoder, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST, MESSAGE_OFFER_BESIDE_WITNESS,
+    MESSAGE_STREAM_REPLY, MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
 };
 use super::stream::{StreamGrant, StreamPart};
 use crate::entry::{EntryId, LBA_END_MAX};
 use crate::error::FormatError;
+use crate::member::has_witness;
 use crate::portion::Portion;
 use crate::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
 
@@ -90,6 +91,14 @@ pub struct CatchUpReply {
 }
 
 impl CatchUpOffer {
+    fn kind(&self) -> u8 {
+        match self.mirrored {
+            Some(_) => MESSAGE_WITNESS_OFFER,
+            None if has_witness(self.state.voters.iter().chain(&self.state.learners)) => MESSAGE_OFFER_BESIDE_WITNESS,
+            None => MESSAGE_CATCH_UP_OFFER,
+        }
+    }
+
     pub(super) const fn body_bytes(&self) -> usize {
         1 + 5 * 8 + self.state.encoded_len() + if self.mirrored.is_some() { 16 } else { 0 }
     }
@@ -122,8 +131,7 @@ impl CatchUpReply {
 
 impl Encoder {
     pub(super) fn catch_up_offer(&mut self, offer: &CatchUpOffer) {
-        self.body
-            .put_u8(offer.mirrored.map_or(MESSAGE_CATCH_UP_OFFER, |_| MESSAGE_WITNESS_OFFER));
+        self.body.put_u8(offer.kind());
         for field in [offer.group.0, offer.from.0, offer.to.0, offer.term.0, offer.blocks] {
             self.body.put_u64_le(field);
         }

@@ -7,9 +7,9 @@ use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use super::encode::{
-    ENTRY_FIXED_BYTES, KINDS, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST, MESSAGE_RAFT,
-    MESSAGE_REPAIR_REPLY, MESSAGE_REPAIR_REQUEST, MESSAGE_REPLY, MESSAGE_REQUEST, MESSAGE_STREAM_REPLY,
-    MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
+    ENTRY_FIXED_BYTES, KINDS, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST,
+    MESSAGE_OFFER_BESIDE_WITNESS, MESSAGE_RAFT, MESSAGE_REPAIR_REPLY, MESSAGE_REPAIR_REQUEST, MESSAGE_REPLY,
+    MESSAGE_REQUEST, MESSAGE_STREAM_REPLY, MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
 };
 use super::header::FrameHeader;
 use super::{
@@ -124,7 +124,9 @@ impl Decoder<'_> {
             MESSAGE_REPLY => self.reply().map(PeerMessage::Reply),
             MESSAGE_REPAIR_REQUEST => self.repair_request().map(PeerMessage::RepairRequest),
             MESSAGE_REPAIR_REPLY => self.repair_reply().map(PeerMessage::RepairReply),
-            MESSAGE_CATCH_UP_OFFER => self.catch_up_offer(false).map(Box::new).map(PeerMessage::CatchUpOffer),
+            MESSAGE_CATCH_UP_OFFER | MESSAGE_OFFER_BESIDE_WITNESS => {
+                self.catch_up_offer(false).map(Box::new).map(PeerMessage::CatchUpOffer)
+            }
             MESSAGE_WITNESS_OFFER => self.catch_up_offer(true).map(Box::new).map(PeerMessage::CatchUpOffer),
             MESSAGE_CATCH_UP_REQUEST => self.catch_up_request(false).map(PeerMessage::CatchUpRequest),
             MESSAGE_CATCH_UP_REPLY => self.catch_up_reply(false).map(PeerMessage::CatchUpReply),
@@ -134,7 +136,8 @@ impl Decoder<'_> {
                 "message kind",
                 u64::from(found),
                 "1 Raft, 2 gateway request, 3 gateway reply, 4 repair request, 5 repair reply, 15 catch-up offer, \
-                 16 catch-up request, 17 catch-up reply, 18 stream request, 19 stream reply, 20 offer of a witness",
+                 16 catch-up request, 17 catch-up reply, 18 stream request, 19 stream reply, 20 offer of a witness, \
+                 21 offer beside a witness",
             )),
         }
     }

@@ -25,6 +25,8 @@ pub(super) const MESSAGE_CATCH_UP_REPLY: u8 = 17;
 pub(super) const MESSAGE_STREAM_REQUEST: u8 = 18;
 pub(super) const MESSAGE_STREAM_REPLY: u8 = 19;
 pub(super) const MESSAGE_WITNESS_OFFER: u8 = 20;
+/// An ordinary offer whose members include a witness. An earlier release would take that for a data replica, so it must not parse this.
+pub(super) const MESSAGE_OFFER_BESIDE_WITNESS: u8 = 21;
 /// A Raft message's fields in front of its context and entries, the message's kind byte included.
 pub(super) const RAFT_FIXED_BYTES: usize = 102;
 /// An entry's fields in front of its header.

@@ -43,6 +43,18 @@ proptest! {
         prop_assert_eq!(decode(&stream(&frame)), Ok(messages));
     }
 
+    /// Releases without witnesses know only the offer of type 15.
+    #[test]
+    fn only_an_offer_without_a_witness_has_the_old_type(messages in vec(strategies::peer_message(), 40)) {
+        for message in messages {
+            if let PeerMessage::CatchUpOffer(offer) = &message {
+                let mut members = offer.state.voters.iter().chain(&offer.state.learners);
+                let is_plain: bool = offer.mirrored.is_none() && !members.any(|member| member.is_witness());
+                prop_assert_eq!(peer::encode(&[message]).head[HEADER_BYTES] == 15, is_plain);
+            }
+        }
+    }
+
     #[test]
     fn a_changed_byte_is_noticed(
         messages in vec(strategies::peer_message(), 1..4),

@@ -159,6 +159,33 @@ fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads(
 }
 
 #[test]
+fn readers_of_a_restore_leave_half_of_the_witness_to_writers() {
+    let mut cluster: Cluster = cluster();
+    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
+    cluster.run(Duration::from_secs(10));
+    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], Some(Base::backup(BLOCKS)));
+    let device: DeviceId = cluster.open(0, &spec);
+    cluster.crash(1);
+    cluster.run(Duration::from_secs(2));
+    let is_refused = |chunk: &u64| {
+        cluster.submit(0, device, read_op(*chunk));
+        cluster.run(Duration::from_millis(100));
+        let piece: Supplied = Supplied {
+            blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
+            data: vec![7; CHUNK_BYTES as usize].into(),
+        };
+        cluster
+            .command(0, Command::Restore(VOLUME, RestoreStep::Supply(vec![piece])))
+            .is_err()
+    };
+    let supplied: u64 = (0..CHUNKS).find(is_refused).unwrap() * CHUNK_BLOCKS;
+    assert!(
+        (ROOM_BLOCKS / 3..ROOM_BLOCKS * 2 / 3).contains(&supplied),
+        "{supplied} blocks"
+    );
+}
+
+#[test]
 fn the_points_of_an_outage_give_way_on_the_witness_and_older_ones_stay() {
     let mut cluster: Cluster = cluster();
     leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);

@@ -29,8 +29,11 @@ fn clones_and_restores_count_each_other() {
         )
     };
     let can_restore = |scene: &Scene, bytes: u64| {
-        let roomy = admission::with_room_for(&scene.catalogue, &scene.seen(), bytes);
-        placement::place(&scene.catalogue, &roomy, &PlacementRequest::new(3, "default")).is_ok()
+        let wish: PlacementRequest<'_> = PlacementRequest {
+            without_room: &admission::without_room_for(&scene.catalogue, &scene.seen(), bytes),
+            ..PlacementRequest::new(3, "default")
+        };
+        placement::place(&scene.catalogue, &scene.seen(), &wish).is_ok()
     };
     scene.clone_of(FIRST, "one");
     admit(&scene).unwrap();

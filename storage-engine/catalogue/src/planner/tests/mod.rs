@@ -35,6 +35,7 @@ struct Scene {
     failing: BTreeSet<DiskId>,
     /// Replicas that their disks have lost.
     void: BTreeSet<ReplicaId>,
+    without_witness: BTreeSet<NodeId>,
     /// What each volume holds.
     stored_bytes: u64,
     /// Volumes that hold another amount, which also counts against their disks' free space.
@@ -64,6 +65,7 @@ impl Scene {
             silent: BTreeSet::new(),
             failing: BTreeSet::new(),
             void: BTreeSet::new(),
+            without_witness: BTreeSet::new(),
             user: None,
             is_slowing_writes: false,
             stored_bytes: 0,
@@ -160,6 +162,7 @@ impl Scene {
     fn seen(&self) -> Observation {
         let mut seen = Observation {
             failing: self.failing.clone(),
+            without_witness: self.without_witness.clone(),
             ..Observation::default()
         };
         for record in self.catalogue.nodes.values() {

@@ -7,6 +7,7 @@ use super::Scene;
 use crate::decide::decide;
 use crate::group::Group;
 use crate::observation::Observation;
+use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
@@ -172,4 +173,58 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
         scene.settle();
         assert_eq!(scene.shape(), Shape::wanted(count as usize));
     }
+}
+
+/// A volume with replicas on the nodes 1 and 2, its witness on 3, and a spare node.
+fn with_spare() -> Scene {
+    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    scene.pool(&[3], WITNESS_POOL);
+    scene.pool(&[4], "other");
+    scene.reach_count(2);
+    scene.pool(&[4], "default");
+    scene
+}
+
+#[test]
+fn an_engine_that_knows_no_witnesses_gets_no_member_of_their_groups() {
+    let mut scene: Scene = with_spare();
+    scene.without_witness.insert(node(4));
+    for from in [2, 3] {
+        let (catalogue, seen) = (&scene.catalogue, &scene.seen());
+        let moved: String = admission::requested_move(catalogue, seen, VOLUME, node(from), Some(node(4))).unwrap_err();
+        let replaced: String = admission::replacement(catalogue, seen, disk(from), disk(4)).unwrap_err();
+        assert!(
+            moved.contains("upgrade") && replaced.contains("upgrade"),
+            "{moved}; {replaced}"
+        );
+    }
+    scene.lose(&[2]);
+    scene.settle();
+    assert!(!scene.nodes_of(VOLUME).contains(&4) && scene.waiting().contains("upgrade"));
+    scene.without_witness.clear();
+    scene.settle();
+    assert_eq!(scene.nodes_of(VOLUME), [1, 3, 4]);
+}
+
+#[test]
+fn a_witness_is_not_moved_on_request_while_a_replica_is_missing() {
+    let mut scene: Scene = with_spare();
+    let moves =
+        |scene: &Scene| admission::requested_move(&scene.catalogue, &scene.seen(), VOLUME, node(3), None).is_ok();
+    assert!(moves(&scene));
+    scene.silence(&[2]);
+    assert!(!moves(&scene));
+}
+
+#[test]
+fn a_restore_needs_no_room_beside_its_witness() {
+    let scene: Scene = Scene::new(3, &[]);
+    let place = |count: usize| {
+        let wish: PlacementRequest<'_> = PlacementRequest {
+            without_room: &[disk(1)],
+            ..PlacementRequest::of_volume(count, "default")
+        };
+        placement::place(&scene.catalogue, &scene.seen(), &wish).ok()?.pop()
+    };
+    assert_eq!([place(2), place(3)], [Some((node(1), disk(1))), None]);
 }

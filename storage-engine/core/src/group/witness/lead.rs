@@ -249,13 +249,14 @@ impl Group {
         self.witness_room(context)
     }
 
-    /// Whether flattening and restores must wait. They may use a quarter of the witness's room: the rest is for clients, also for
-    /// those of other volumes.
-    pub(in crate::group) fn spares_witness(&self, context: &DiskContext) -> bool {
+    /// Whether flattening and restores must wait. They may use a quarter of the witness's room, or half for what a reader awaits. The
+    /// rest is for writers, also for those of other volumes.
+    pub(in crate::group) fn spares_witness(&self, context: &DiskContext, is_awaited: bool) -> bool {
+        let divisor: u64 = if is_awaited { 2 } else { 4 };
         let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
         mirroring.filter(|own| own.sends_payload).is_some_and(|own| {
             let room: Option<Room> = self.witness_room(context);
-            room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / 4)
+            room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / divisor)
         })
     }
 
