@@ -86,16 +86,23 @@ impl ChangeView {
             ("name" | "volume" | "node", Value::String(name)) => Some(name.clone()),
             ("size_bytes", size) => Some(ByteSize(size.as_u64()?).to_string()),
             (_, Value::Bool(_)) => Some(key.replace('_', " ")),
-            (_, Value::String(text)) => Some(format!("{key}={text}")),
-            ("nodes" | "limits", _) => None,
-            (_, Value::Object(fields)) if fields.is_empty() => None,
-            _ => Some(format!("{key}={value}")),
+            ("nodes" | "limits" | "actor", _) if !value.is_string() => None,
+            _ => non_empty(&assignments(key, value).join(", ")),
         };
         let mut words: Vec<String> = fields.into_iter().filter_map(field).collect();
         if let Some((first, claim)) = words.first_mut().zip(self.claim.as_ref()) {
             first.clone_from(claim);
         }
         words.join(", ")
+    }
+}
+
+/// A field as `key=value`. A nested one, such as a volume's settings, gives one for each of its own fields.
+fn assignments(key: &str, value: &Value) -> Vec<String> {
+    match value {
+        Value::Object(fields) => Vec::from_iter(fields.iter().flat_map(|(key, value)| assignments(key, value))),
+        Value::String(text) => vec![format!("{key}={text}")],
+        _ => vec![format!("{key}={value}")],
     }
 }
 
@@ -146,5 +153,20 @@ impl View for ChangeListView {
             ),
         };
         Vec::from_iter([table].into_iter().chain(self.gap())).join("\n\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_settings_are_listed_without_their_json() {
+        let change: control::Change = control::Change {
+            asked: r#"{"name": "data", "labels": {}, "settings": {"named": {"iops": "300", "pool": "hdd"}}}"#
+                .to_owned(),
+            ..control::Change::default()
+        };
+        assert_eq!(ChangeView::new(change, &|_| None).details(), "data, iops=300, pool=hdd");
     }
 }
