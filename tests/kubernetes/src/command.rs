@@ -15,7 +15,7 @@ use crate::cluster::faults::Fault;
 use crate::cluster::machine::shell::{self, Ended};
 use crate::cluster::plan::Node;
 use crate::cluster::{self, Cluster, Wishes, folder, up};
-use crate::scenarios::newcomer;
+use crate::scenarios::{examples, newcomer};
 use crate::{acceptance, e2e, soak};
 
 /// What `cargo xtask kube` takes.
@@ -45,6 +45,8 @@ enum Command {
     /// Live through a year there in less than an hour: nodes updated, shut down, removed and replaced, node pools upgraded, programs killed,
     /// claims grown and copied, fields mistyped, certificates and releases renewed, in an order that a seed gives. No record may be lost, no pod may see an error.
     Year(soak::Options),
+    /// Run the examples of the manual's Kubernetes pages, and compare their outputs. `CAIRN_UPDATE=1` rewrites those instead.
+    Examples(examples::Options),
     /// Let Kubernetes' own suite judge the CSI driver. What was cut off goes on where it was.
     E2e(e2e::Options),
     /// Show the nodes and the pods.
@@ -131,6 +133,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Command::Up(up) => start(dir, up),
         Command::Test(options) => acceptance::run(&dir, options),
         Command::Year(options) => soak::run(&dir, options),
+        Command::Examples(options) => examples::run(&dir, options),
         Command::E2e(options) => e2e::run(&dir, options),
         Command::Status => status(&Cluster::open(&dir)?),
         Command::Down => {

@@ -1,35 +1,50 @@
-//! Checks that no task page shows an output that is not tested.
+//! Checks that each task page shows an output, and that each output is tested.
 
 use std::fs;
 
 use anyhow::{Result, ensure};
+use cairn_tests::manual::example::{docs, has_outputs};
 
-use crate::example::docs;
-use crate::transcript::FENCE;
-
-const SCRIPTS: [&str; 4] = [
+const SCRIPTS: [&str; 8] = [
     include_str!("local.rs"),
     include_str!("nodes.rs"),
     include_str!("standalone.rs"),
     include_str!("volumes.rs"),
+    include_str!("../../kubernetes/src/scenarios/cloudnative_pg.rs"),
+    include_str!("../../kubernetes/src/scenarios/examples/first_steps.rs"),
+    include_str!("../../kubernetes/src/scenarios/examples/nodes.rs"),
+    include_str!("../../kubernetes/src/scenarios/examples/volumes.rs"),
 ];
 /// This page shows the output of `e2fsck`, which depends on the installed version.
 const EXEMPT: &str = "operations/filesystem-repair.md";
+/// Pages that explain or list, and describe no task.
+const EXPLANATIONS: [&str; 8] = [
+    "kubernetes/csi-driver.md",
+    "operations/security.md",
+    "start/comparison.md",
+    "start/concepts.md",
+    "start/glossary.md",
+    "start/platforms.md",
+    "start/requirements.md",
+    "start/sizing.md",
+];
+/// The first needs a container engine, and the second shows screenshots instead.
+const WITHOUT_OUTPUTS: [&str; 2] = ["start/from-source.md", "operations/dashboard.md"];
 
 #[test]
-fn every_page_with_outputs_is_run() -> Result<()> {
+fn every_task_page_has_an_example_that_is_run() -> Result<()> {
     for folder in ["kubernetes", "operations", "standalone", "start"] {
         for entry in fs::read_dir(docs().join(folder))? {
             let path: String = format!("{folder}/{}", entry?.file_name().to_string_lossy());
-            let is_page: bool = docs()
-                .join(&path)
-                .extension()
-                .is_some_and(|extension| extension == "md");
-            if is_page && path != EXEMPT && fs::read_to_string(docs().join(&path))?.contains(FENCE) {
-                ensure!(
-                    SCRIPTS.iter().any(|script| script.contains(&path)),
-                    "no test runs the example in docs/{path}"
-                );
+            if docs().join(&path).extension().is_none_or(|extension| extension != "md") || path == EXEMPT {
+                continue;
+            }
+            if has_outputs(&path)? {
+                let is_run: bool = SCRIPTS.iter().any(|script| script.contains(&path));
+                ensure!(is_run, "no test runs the example in docs/{path}");
+            } else {
+                let is_listed: bool = EXPLANATIONS.contains(&&*path) || WITHOUT_OUTPUTS.contains(&&*path);
+                ensure!(is_listed, "docs/{path} has no worked example in a `console` block");
             }
         }
     }

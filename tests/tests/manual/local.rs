@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::manual::LOCAL_CLUSTER;
+use cairn_tests::manual::example;
 use cairn_tests::net::Fabric;
 use cairn_tests::wait;
 
-use crate::example;
 use crate::machine::{Daemon, Machine, TIMEOUT};
 
 #[test]

@@ -6,6 +6,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cairn_tests::manual::example::Terminal;
 use cairn_tests::{Binaries, Tool, stalls, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -30,6 +31,16 @@ impl Drop for Daemon {
         // It may have ended already.
         let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM);
         let _ = self.0.wait();
+    }
+}
+
+impl Terminal for Machine {
+    fn shell(&self, script: &str) -> Tool {
+        Self::shell(self, script)
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.home.clone()
     }
 }
 

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::scratch_dir;
+use cairn_tests::manual::example;
 use cairn_tests::net::Fabric;
 use cairn_tests::wait;
 use serde_json::Value;
 
-use crate::example;
 use crate::machine::{Machine, TIMEOUT};
 use crate::site::Site;
 
@@ -51,7 +51,26 @@ fn iscsi(site: &Site) -> Result<()> {
         site.machine.home.join("chap.toml"),
         "user = 'host'\nsecret = '12 TO 255 BYTES'\n",
     )?;
-    example::run("operations/iscsi.md", &site.machine)
+    example::run("operations/iscsi.md", &site.machine)?;
+    let secret: &str = "a-secret-of-the-host";
+    fs::write(
+        site.machine.home.join("chap.toml"),
+        format!("user = 'host'\nsecret = '{secret}'\n"),
+    )?;
+    let export: &str = "cairn volume export data --iscsi --multipath --chap-file chap.toml | grep -o 'iqn[^,]*'";
+    let target: String = site.machine.run(export)?;
+    example::follow("operations/iscsi-initiators.md", |page| {
+        for (printed, real) in [
+            ("$SECRET", secret),
+            ("$PORTAL", "127.0.0.1:7404"),
+            ("$TARGET", target.trim()),
+        ] {
+            page.relocate(printed, real);
+        }
+        page.run_rest(&site.machine)
+    })?;
+    site.machine.run("cairn volume unexport data")?;
+    site.machine.wait_until_detached("data")
 }
 
 fn replica_count(site: &Site) -> Result<()> {

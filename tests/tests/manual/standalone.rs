@@ -7,11 +7,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cairn_tests::cluster::scratch_dir;
+use cairn_tests::manual::example;
 use cairn_tests::manual::{STANDALONE, Section, UNINSTALL, UPGRADE};
 use cairn_tests::net::Fabric;
 use cairn_tests::{stalls, wait};
 
-use crate::example;
 use crate::machine::{Daemon, Machine, TIMEOUT};
 
 const UNIT: &str = include_str!("../../../xtask/release/src/deb/engine.service");

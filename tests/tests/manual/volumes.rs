@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::scratch_dir;
+use cairn_tests::manual::example;
 use cairn_tests::net::Fabric;
-use cairn_tests::wait;
+use cairn_tests::{rot, wait};
 
-use crate::example;
 use crate::machine::{Daemon, Machine, TIMEOUT};
 use crate::site::Site;
 
@@ -30,6 +30,7 @@ fn examples_on_volumes_print_what_their_pages_show() -> Result<()> {
     site.create("wal")?;
     example::run("operations/bin.md", &site.machine)?;
     example::run("operations/monitoring.md", &site.machine)?;
+    lost_blocks(&site)?;
     // On a busy machine, a write to a nearly full disk can wait long for garbage collection.
     let mut second: Site = Site::new(
         Machine::new("standby", &dir, fabric.namespace(1))?,
@@ -40,6 +41,7 @@ fn examples_on_volumes_print_what_their_pages_show() -> Result<()> {
     drop(site);
     second.delete(&["data", "wal"])?;
     full_disk(&second)?;
+    fast_disks(&second)?;
     certificates(&mut second)?;
     drop(second);
     Ok(fs::remove_dir_all(dir)?)
@@ -95,6 +97,31 @@ fn backups(site: &Site) -> Result<()> {
     example::run("operations/backup-repositories.md", &site.machine)?;
     site.machine.run("cairn backup delete vault/data --force")?;
     site.delete(&["data-restored"])
+}
+
+fn lost_blocks(site: &Site) -> Result<()> {
+    let machine: &Machine = &site.machine;
+    let block: Vec<u8> = rot::marked(1);
+    fs::write(machine.home.join("block"), &block)?;
+    machine.run("qemu-io -f raw -c 'write -s block 1M 4k' nbd://127.0.0.1:7403/data")?;
+    machine.wait_until_detached("data")?;
+    machine.run("cairn backup create data --to vault")?;
+    let before: String = site.checksum("data")?;
+    rot::corrupt(&machine.home.join("var/lib/cairn/a.img"), &block)?;
+    wait::until("a read has met the corrupt block", TIMEOUT, || {
+        machine.run("! qemu-io -r -f raw -c 'read 1M 4k' nbd://127.0.0.1:7403/data,access=read")
+    })?;
+    example::run("operations/lost-blocks.md", machine)?;
+    ensure!(site.checksum("data")? == before, "the repair left other data");
+    machine.run("cairn backup delete vault/data --force").map(drop)
+}
+
+fn fast_disks(site: &Site) -> Result<()> {
+    site.machine.run("truncate -s 2G /var/lib/nvme.img")?;
+    example::follow("operations/fast-disks.md", |page| {
+        page.relocate("/dev/nvme1n1", "/var/lib/nvme.img");
+        page.run_rest(&site.machine)
+    })
 }
 
 fn encryption(site: &Site) -> Result<()> {

@@ -88,6 +88,15 @@ fn commands(program: &Path, path: &[&str], text: &mut String) -> Result<()> {
     crate::surface::subcommands(&help).try_for_each(|name| commands(program, &[path, &[name]].concat(), text))
 }
 
+/// The labels of metrics that have no sample in a healthy test cluster, by the start of their names.
+const RARE_LABELS: [(&str, &[&str]); 5] = [
+    ("cairn_disk_", &["disk"]),
+    ("cairn_disk_nvme_", &["path"]),
+    ("cairn_node_isolated", &["peer"]),
+    ("cairn_quota_", &["resource", "tenant"]),
+    ("cairn_volume_", &["volume"]),
+];
+
 /// The metrics of engines, by their names.
 fn measured(scrapes: &[String]) -> String {
     let (mut kinds, mut rows) = (BTreeMap::new(), BTreeMap::new());
@@ -117,10 +126,8 @@ fn measured(scrapes: &[String]) -> String {
         let mut found: BTreeSet<&str> = BTreeSet::new();
         let samples = labels.iter().filter(|(sample, _)| sample.starts_with(name));
         samples.for_each(|(_, names)| found.extend(names.iter().copied().filter(|label| *label != "le")));
-        // Some tell only of volumes to which something has happened.
-        if name.starts_with("cairn_volume_") {
-            found.insert("volume");
-        }
+        let rare = RARE_LABELS.iter().filter(|(prefix, _)| name.starts_with(prefix));
+        found.extend(rare.flat_map(|(_, names)| names.iter().copied()));
         let found: Vec<&str> = found.into_iter().collect();
         // The format ends each description with a full stop.
         let help = help.trim_end_matches('.');

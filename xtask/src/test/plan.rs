@@ -76,8 +76,8 @@ pub(super) const CHECKS: &[Check] = &[
     deterministic(Rest, Part::Sim, "simulation of lost blocks", Simulator(&["--lost", "--seeds", "44", "--also", "100361,200109,200256,200389,201054,501384"])),
     deterministic(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100"])),
     deterministic(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089"])),
-    deterministic(Rest, Part::Sim, "simulation of witnesses", Simulator(&["--witness", "--seeds", "161", "--also", "243,260,265,295,378,500,1069,1188,1460,2020,2660,5268,7556,27020064,27020284,27021079,27050212,27051037,27051149,27051537,27052305,27052340,27053556"])),
-    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 306)),
+    deterministic(Rest, Part::Sim, "simulation of witnesses", Simulator(&["--witness", "--seeds", "161", "--also", "243,260,265,295,378,500,1069,1188,1460,2020,2660,5268,7556,27020064,27020284,27021079,27050212,27051037,27051149,27051537,27052305,27052340,27053556,27063364,27063428"])),
+    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 307)),
     deterministic(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     deterministic(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),
     deterministic(Rest, Part::Mutants, "those of the control plane, too", Simulator(&["--mutants", "--known", "--control-plane"])),
@@ -98,7 +98,7 @@ pub(super) const CHECKS: &[Check] = &[
         .needs(&[Need::Clients]).starts(ENGINES).reads(&[]),
     suite(Rest, Part::Csi, "volumes of pods", "csi", 36)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
-    suite(Rest, Part::Manual, "commands of the manual", "manual", 8),
+    suite(Rest, Part::Manual, "commands of the manual", "manual", 5),
     suite(Rest, Part::Released, "what was released", "released", 5)
         .filter(&["--skip", "references"]).needs(&[Need::Clients, Need::FakeTime]).reads(&[]),
     check(Rest, Part::Package, "the Debian package", Program(RELEASE, &["package", "--try"])).needs(&[Need::Clients]).starts(ENGINES),

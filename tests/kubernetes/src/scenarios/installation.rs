@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, DISK_MODEL};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
 /// Where the manual takes the chart from.
-const PUBLISHED: &str = "oci://REGISTRY/charts/cairn";
+pub(super) const PUBLISHED: &str = "oci://REGISTRY/charts/cairn";
 /// What follows `pools[0].spec.` there.
 const PRINTED_POOL: &str = "directory.size=10Gi";
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -10,6 +10,7 @@ pub(crate) mod cloudnative_pg;
 pub(crate) mod copies;
 pub(crate) mod directories;
 pub(crate) mod drains;
+pub(crate) mod examples;
 pub(crate) mod faults;
 pub(crate) mod getting_started;
 mod hooks;

@@ -47,7 +47,7 @@ pub(super) fn set_cable(cluster: &Cluster, index: usize, state: &str) -> Result<
     at_switch(cluster, &format!("ip link set second{index} {state}")).map(drop)
 }
 
-fn plug_in(cluster: &Cluster) -> Result<()> {
+pub(super) fn plug_in(cluster: &Cluster) -> Result<()> {
     at_switch(cluster, "ip link add second up type bridge")?;
     for (index, node) in cluster.nodes().iter().enumerate() {
         let pid = cluster.node_process(cluster.plan.node(node)?)?.id();

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_support::{apt, progress};
+use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
 use super::migration_modes::{self, Mode};
@@ -12,7 +13,6 @@ use super::{installation, plugin, printed, shared_filesystem, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
-const KUBEVIRT: &str = include_str!("../../../../docs/kubernetes/kubevirt.md");
 const ISCSI: &str = include_str!("../../../../docs/operations/iscsi.md");
 const SECRET: &str = "initiator-secret";
 
@@ -100,14 +100,10 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         installation::install(cluster, &["iscsi.secretNames={chap}", shared_filesystem::ENABLED])
     })?;
     progress::during("a ReadWriteMany filesystem", |_| shared_filesystem::prove(cluster))?;
-    let claim: &str = KUBEVIRT
-        .split("\n\n")
-        .find(|block| block.contains("vm-disk"))
-        .context("the page has no PVC")?;
     apply(
         cluster,
         "vm-disk",
-        &claim.trim().replace("\n    ", "\n").replace("20Gi", "1Gi"),
+        &example::file("kubernetes/kubevirt.md", "vm-disk.yaml")?,
     )?;
     await_fields(cluster, "pvc/vm-disk", "{.status.phase}", "Bound")?;
     let volume: String = get(cluster, "pvc/vm-disk", "{.spec.volumeName}")?;

@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_release::image::{Profile, build_variant};
 use cairn_support::target_dir;
+use cairn_tests::manual::example;
 use serde_json::{Value, json};
 
 use super::typing::{apply, await_fields, get, patiently, typed};
@@ -14,7 +15,6 @@ use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
 pub(crate) const ENABLED: &str = "sharedFilesystems.enabled=true";
-const PAGE: &str = include_str!("../../../../docs/kubernetes/shared-filesystems.md");
 const PODS: [&str; 2] = ["node1", "node2"];
 
 pub(crate) fn has_nfs_client() -> bool {
@@ -48,11 +48,11 @@ fn fail_over(cluster: &Cluster, volume: &str) -> Result<()> {
 }
 
 pub(super) fn prove(cluster: &Cluster) -> Result<()> {
-    let claim: &str = PAGE
-        .split("\n\n")
-        .find(|block| block.contains("kind: PersistentVolumeClaim"))
-        .context("the page has no PVC")?;
-    apply(cluster, "uploads", &claim.trim().replace("\n    ", "\n"))?;
+    apply(
+        cluster,
+        "uploads",
+        &example::file("kubernetes/shared-filesystems.md", "uploads.yaml")?,
+    )?;
     for node in PODS {
         let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": {
             "nodeSelector": {"kubernetes.io/hostname": node},

@@ -2,20 +2,35 @@
 
 const MASK: &str = "*";
 /// Table columns that depend on generated ids or the timing of background work.
-const COLUMNS: [&str; 7] = ["CLUSTER", "FREE", "ID", "LEFT", "REPLICA", "REQUESTS", "VOLUME ID"];
+const COLUMNS: [&str; 8] = [
+    "CLUSTER",
+    "FREE",
+    "ID",
+    "LEFT",
+    "ORPHANED FOR",
+    "REPLICA",
+    "REQUESTS",
+    "VOLUME ID",
+];
+/// Those of `kubectl`'s tables, which also depend on the release or the scheduler.
+const KUBECTL_COLUMNS: [&str; 7] = ["AGE", "ALLOCATED", "CREATED", "USED", "USED BY", "VERIFIED", "VERSION"];
 /// Prefixes of generated names and numbers, which consist of hexadecimal digits, dots and hyphens.
-const PREFIXES: [&str; 11] = [
+const PREFIXES: [&str; 15] = [
     "(id:",
     "(number ",
     "@asleep.",
+    "@backup-",
     "@diverged-",
+    "@nightly-n",
     "before-revert-",
     "Digest: ",
     "Engine node-",
     "cairn:data.",
     "epoch ",
+    "from vault/data@",
     "generation ",
     "generation=",
+    "nightly-",
 ];
 /// UUIDs, dates and times of day. `x` is a hexadecimal digit.
 const SHAPES: [&str; 3] = ["xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", "xxxx-xx-xx", "xx:xx:xx"];
@@ -23,10 +38,16 @@ const SHAPES: [&str; 3] = ["xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", "xxxx-xx-xx",
 const PHRASES: [&str; 4] = ["% full", "--token", "expires in", "hours metered"];
 
 /// Returns one masked line for each line of an output.
-pub(crate) fn mask(lines: &[String]) -> Vec<String> {
+pub(super) fn mask(lines: &[String]) -> Vec<String> {
     let mut header: Vec<&str> = Vec::new();
     let mut masked: Vec<String> = Vec::new();
+    let mut kubectl_header: Option<&str> = None;
     for line in lines {
+        if line.contains(" UTC 2") {
+            // The output of `date`.
+            masked.push(MASK.to_owned());
+            continue;
+        }
         let mut cells: Vec<&str> = line
             .split("  ")
             .map(str::trim)
@@ -37,12 +58,32 @@ pub(crate) fn mask(lines: &[String]) -> Vec<String> {
             .all(|letter| letter.is_ascii_uppercase() || " ,".contains(letter))
         {
             header.clone_from(&cells);
+            kubectl_header = is_kubectl_header(line).then_some(line);
+        } else if let Some(row) = kubectl_header.and_then(|titles| kubectl_row(titles, &header, line)) {
+            cells = row;
         } else if cells.len() == header.len() {
             mask_columns(&header, &mut cells);
         }
         masked.push(mask_ages(&mask_ids(&mask_figures(&cells.join(" ")))));
     }
     masked
+}
+
+/// `kubectl` separates columns by three spaces or more, and `cairn` by two.
+fn is_kubectl_header(line: &str) -> bool {
+    line.starts_with("NAME   ") && line.split("   ").all(|title| !title.trim().contains("  "))
+}
+
+/// The masked cells of a row. They start below their titles, and may be empty. `None` for a line such as `...`.
+fn kubectl_row<'a>(titles: &str, header: &[&str], line: &'a str) -> Option<Vec<&'a str>> {
+    let is_start = |at: &usize| titles[..*at].ends_with("   ") && !titles[*at..].starts_with(' ');
+    let starts: Vec<usize> = Vec::from_iter([0].into_iter().chain((1..titles.len()).filter(is_start)));
+    let ends = starts[1..].iter().copied().chain([line.len()]);
+    let cell = |((start, end), title): ((&usize, usize), &&str)| {
+        let text: &str = line.get(*start..end)?.trim();
+        Some(if KUBECTL_COLUMNS.contains(title) { MASK } else { text })
+    };
+    starts.iter().zip(ends).zip(header).map(cell).collect()
 }
 
 fn mask_columns(header: &[&str], cells: &mut [&str]) {
@@ -128,6 +169,16 @@ fn only_volatile_values_are_masked() {
         ("REPLICAS  LEADER\n1  a", "REPLICAS  LEADER\n1  b", false),
         ("every 60s or so", "every 30s or so", false),
         ("2 MiB", "3 MiB", false),
+        (
+            "NAME   POOL   AGE\ndata          9s",
+            "NAME   POOL   AGE\ndata          2m3s",
+            true,
+        ),
+        (
+            "NAME   POOL   AGE\ndata          9s",
+            "NAME   POOL   AGE\ndata   hdd    9s",
+            false,
+        ),
         ("USED  FREE\n2 MiB  8 MiB", "USED  FREE\n3 MiB  7 MiB", true),
         ("USED  LIMIT\n2 MiB  8 MiB", "USED  LIMIT\n3 MiB  8 MiB", false),
         ("node a is 91 % full", "node a is 92 % full", true),

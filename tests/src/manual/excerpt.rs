@@ -1,10 +1,10 @@
 //! Compares an output with a page's excerpt of it, in which a line `...` stands for any number of lines.
 
-use crate::masks::mask;
+use super::masks::mask;
 
 const GAP: &str = "...";
 
-pub(crate) fn matches(shown: &[String], real: &[String]) -> bool {
+pub(super) fn matches(shown: &[String], real: &[String]) -> bool {
     matches_masked(&mask(shown), &mask(real))
 }
 
@@ -17,7 +17,7 @@ fn matches_masked(shown: &[String], real: &[String]) -> bool {
 }
 
 /// Returns the excerpt of `real` that corresponds to `shown`, or all of `real` if there is none.
-pub(crate) fn refresh(shown: &[String], real: &[String]) -> Vec<String> {
+pub(super) fn refresh(shown: &[String], real: &[String]) -> Vec<String> {
     let masked: Vec<String> = mask(real);
     let (mut excerpt, mut next): (Vec<String>, usize) = (Vec::new(), 0);
     for part in mask(shown).split(|line| line == GAP) {

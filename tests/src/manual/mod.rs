@@ -2,7 +2,14 @@
 //!
 //! A test follows one section at a time, and fails unless it has taken every command and file of that section, or skipped it with a
 //! reason. A unit test fails if a page has a section with commands that none of its tests names. Commands are the lines of indented
-//! blocks and of `sh` fences; other fences are files. Code within a sentence is neither.
+//! blocks and of `sh` fences, and those after a prompt in `console` fences. Other fences are files. Code within a sentence is neither.
+//!
+//! [`example`] also compares the outputs.
+
+pub mod example;
+mod excerpt;
+mod masks;
+mod transcript;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -117,6 +124,15 @@ impl Section {
         self.commands.drain(..).map(|command| shell(&command)).collect()
     }
 
+    fn add_prompted_lines(&mut self, lines: &[&str]) {
+        for line in lines {
+            let is_open: bool = self.commands.back().is_some_and(|open| open.ends_with('\\'));
+            if let Some(code) = line.strip_prefix("$ ").or_else(|| is_open.then_some(line)) {
+                self.add_command_line(code);
+            }
+        }
+    }
+
     fn add_command_line(&mut self, line: &str) {
         let code: &str = line.split(" # ").next().unwrap_or(line).trim();
         match self.commands.back_mut() {
@@ -139,6 +155,7 @@ fn sections(text: &str) -> Vec<Section> {
             let body: Vec<&str> = lines.by_ref().take_while(|line| line.trim() != "```").collect();
             match language {
                 "sh" => body.iter().for_each(|line| section.add_command_line(line)),
+                "console" => section.add_prompted_lines(&body),
                 _ => section.files.push_back(body.join("\n") + "\n"),
             }
         } else if line.starts_with('#') {
@@ -203,6 +220,8 @@ mod tests {
         assert_eq!((all.len(), all[0].heading.as_str()), (1, "Steps"));
         assert_eq!(all[0].commands, ["one NAME", "two 2"]);
         assert_eq!(all[0].files, ["# a\n    b\n"]);
+        let prompted: Vec<Section> = sections("```console\n$ one \\\n    two\noutput\n$ three\n```\n");
+        assert_eq!(prompted[0].commands, ["one two", "three"]);
     }
 
     #[test]
