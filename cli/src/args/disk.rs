@@ -49,7 +49,7 @@ pub enum DiskCommand {
   cairn disk add node-b:/mnt/data/cairn --size 50%
   cairn disk add node-b:/dev/disk/by-id/nvme-Fast_1234 --pool fast")]
     Add(AddDiskArgs),
-    /// List the pools, with their capacity and the largest volume that fits now
+    /// List the pools, with their capacity and the largest volume that fits without overcommitting
     #[command(after_help = "Examples:
   cairn disk pools
   cairn disk pools --replicas 1")]

@@ -59,9 +59,12 @@ pub fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
-/// Whether the page at `path`, relative to `docs`, shows outputs.
-pub fn has_outputs(path: &str) -> Result<bool> {
-    Ok(fs::read_to_string(docs().join(path))?.contains(transcript::FENCE))
+/// The commands in the `console` blocks of the page at `path`, relative to `docs`, each with whether an output is shown.
+pub fn commands(path: &str) -> Result<Vec<(String, bool)>> {
+    let steps: Vec<Step> = transcript::parse(&fs::read_to_string(docs().join(path))?)?;
+    Ok(Vec::from_iter(
+        steps.into_iter().map(|step| (step.command, !step.output.is_empty())),
+    ))
 }
 
 /// The content of a named file on a page.
@@ -181,7 +184,8 @@ impl Example {
         let script: String = self.relocated(&format!("exec 2>&1\n{}\n{}", self.exports.join("\n"), step.command));
         let is_expected =
             |ran: &Ran| has_expected_status(step, ran) && excerpt::matches(&step.output, &self.output(ran));
-        if !step.command.split(' ').any(|word| QUERIES.contains(&word)) {
+        let has_any = |words: &[&str]| step.command.split(' ').any(|word| words.contains(&word));
+        if !has_any(&QUERIES) || has_any(&["apply", "create", "delete", "patch"]) && !has_any(&["--dry-run"]) {
             return stalls::answer(|| terminal.shell(&script), is_expected);
         }
         let timeout: Duration = match (self.is_update, step.output.is_empty()) {
@@ -192,7 +196,13 @@ impl Example {
         let start: Instant = Instant::now();
         loop {
             let ran: Ran = terminal.shell(&script).run()?;
-            if is_expected(&ran) || start.elapsed() >= timeout {
+            // An update waits less only for another output, not for the command to work.
+            let limit: Duration = if has_expected_status(step, &ran) {
+                timeout
+            } else {
+                TIMEOUT
+            };
+            if is_expected(&ran) || start.elapsed() >= limit {
                 return Ok(ran);
             }
             // Each poll costs CPU time, so back off.

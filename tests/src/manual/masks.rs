@@ -81,7 +81,11 @@ fn kubectl_row<'a>(titles: &str, header: &[&str], line: &'a str) -> Option<Vec<&
     let ends = starts[1..].iter().copied().chain([line.len()]);
     let cell = |((start, end), title): ((&usize, usize), &&str)| {
         let text: &str = line.get(*start..end)?.trim();
-        Some(if KUBECTL_COLUMNS.contains(title) { MASK } else { text })
+        Some(if KUBECTL_COLUMNS.contains(title) && !text.is_empty() {
+            MASK
+        } else {
+            text
+        })
     };
     starts.iter().zip(ends).zip(header).map(cell).collect()
 }

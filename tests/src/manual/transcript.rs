@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use anyhow::{Context, Result};
 
-pub(super) const FENCE: &str = "```console";
+const FENCE: &str = "```console";
 const FILE_FENCE: &str = "```yaml";
 
 /// A `yaml` block whose first line is a comment with the file's name.

@@ -3,14 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use cairn_tests::manual::example::{docs, has_outputs};
+use cairn_tests::manual::example::{commands, docs};
 
-const SCRIPTS: [&str; 8] = [
+const SCRIPTS: [&str; 7] = [
     include_str!("local.rs"),
     include_str!("nodes.rs"),
     include_str!("standalone.rs"),
     include_str!("volumes.rs"),
-    include_str!("../../kubernetes/src/scenarios/cloudnative_pg.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/first_steps.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/nodes.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/volumes.rs"),
@@ -28,8 +27,12 @@ const EXPLANATIONS: [&str; 8] = [
     "start/requirements.md",
     "start/sizing.md",
 ];
-/// The first needs a container engine, and the second shows screenshots instead.
-const WITHOUT_OUTPUTS: [&str; 2] = ["start/from-source.md", "operations/dashboard.md"];
+/// The first needs a container engine, and the second shows screenshots instead. A scenario of its own runs the third's commands.
+const WITHOUT_OUTPUTS: [&str; 3] = [
+    "start/from-source.md",
+    "operations/dashboard.md",
+    "kubernetes/database-operators.md",
+];
 
 #[test]
 fn every_task_page_has_an_example_that_is_run() -> Result<()> {
@@ -39,8 +42,14 @@ fn every_task_page_has_an_example_that_is_run() -> Result<()> {
             if docs().join(&path).extension().is_none_or(|extension| extension != "md") || path == EXEMPT {
                 continue;
             }
-            if has_outputs(&path)? {
-                let is_run: bool = SCRIPTS.iter().any(|script| script.contains(&path));
+            let commands: Vec<(String, bool)> = commands(&path)?;
+            for (command, has_output) in &commands {
+                let is_for_kubernetes: bool = command.starts_with("kubectl ") || command.starts_with("helm ");
+                let is_silent: bool = !is_for_kubernetes || command.contains(" > ");
+                ensure!(*has_output || is_silent, "docs/{path} shows no output of `{command}`");
+            }
+            if !commands.is_empty() {
+                let is_run: bool = SCRIPTS.iter().any(|script| script.contains(&format!("{path:?}")));
                 ensure!(is_run, "no test runs the example in docs/{path}");
             } else {
                 let is_listed: bool = EXPLANATIONS.contains(&&*path) || WITHOUT_OUTPUTS.contains(&&*path);

@@ -7,10 +7,11 @@ use anyhow::Result;
 use cairn_tests::Tool;
 use cairn_tests::manual::example::Example;
 
-use super::{Page, as_printed, await_shop, open_shop, unprinted};
+use super::{Page, as_printed, await_shop, bind, has_orders, open_shop, unprinted};
 use crate::cluster::faults::Fault;
 use crate::cluster::{CONTROL_PROGRAMS, Cluster, DISK_MODEL};
 use crate::scenarios::claims::only_claim;
+use crate::scenarios::printed::run;
 use crate::scenarios::typing::{apply, await_fields, on_node, patiently, typed};
 
 pub(super) const PAGES: [Page; 5] = [
@@ -82,7 +83,11 @@ fn new_kubernetes(page: &mut Example, cluster: &Cluster) -> Result<()> {
             on_node(cluster, &node, "rm -rf /var/lib/cairn/certificates")
         })?;
     }
-    page.run_rest(cluster)
+    page.run_rest(cluster)?;
+    let volume: String = run(cluster, "kubectl cairn volume list | awk '/shop.data/ {printf $1}'")?;
+    unprinted(cluster, "kubectl create namespace shop")?;
+    bind(cluster, &volume, |both| both.replace("ext4", "xfs"))?;
+    has_orders(cluster, "shop", &volume)
 }
 
 fn directories(page: &mut Example, cluster: &Cluster) -> Result<()> {

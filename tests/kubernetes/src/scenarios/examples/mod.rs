@@ -4,6 +4,7 @@
 
 mod first_steps;
 mod nodes;
+mod trials;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -14,9 +15,10 @@ use cairn_support::progress;
 use cairn_tests::Tool;
 use cairn_tests::manual::example::{self, Example, Terminal};
 use clap::Args;
+use serde_json::{Value, json};
 
 use super::installation::{self, PUBLISHED};
-use super::printed::run as run_line;
+use super::printed::{run as run_line, shows};
 use super::typing::apply;
 use super::{Hardware, begin, end, image_of, plugin, shared_filesystem};
 use crate::cluster::Cluster;
@@ -115,4 +117,23 @@ fn open_shop(cluster: &Cluster) -> Result<()> {
 
 fn await_shop(cluster: &Cluster) -> Result<()> {
     unprinted(cluster, "kubectl -n shop rollout status statefulset/db --timeout=30s")
+}
+
+/// Checks in a temporary pod that a PVC has the file of [`open_shop`].
+fn has_orders(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
+    let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "check", "namespace": namespace}, "spec": {
+        "restartPolicy": "Never",
+        "containers": [{"name": "check", "image": "busybox:stable", "command": ["cat", "/data/orders"], "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}],
+    }});
+    apply(cluster, "check", &pod.to_string())?;
+    shows(cluster, &format!("kubectl -n {namespace} logs check"), "42 orders", 1)?;
+    unprinted(cluster, "kubectl delete -f check.yaml")
+}
+
+/// Binds a volume of 1 GiB to a PVC in `shop`, with the manifests of the page on static provisioning. `edit` changes them.
+fn bind(cluster: &Cluster, volume: &str, edit: impl Fn(String) -> String) -> Result<()> {
+    let file = |name: &str| example::file("kubernetes/static-provisioning.md", name);
+    let both: String = format!("{}---\n{}", file("reports-pv.yaml")?, file("reports-pvc.yaml")?);
+    apply(cluster, "bound", &edit(both.replace("reports", volume)))
 }

@@ -63,6 +63,11 @@ fn node_failure(page: &mut Example, cluster: &Cluster) -> Result<()> {
 
 fn drain(page: &mut Example, cluster: &Cluster) -> Result<()> {
     patiently("the cluster is healthy", || unprinted(cluster, "kubectl cairn status"))?;
+    page.run_through("kubectl drain", cluster)?;
+    // The reboot also gives the node another address.
+    for fault in [Fault::PowerOff, Fault::Move, Fault::PowerOn] {
+        cluster.inflict(fault, "node2")?;
+    }
     page.run_rest(cluster)
 }
 

@@ -5,10 +5,11 @@ use cairn_release::image;
 use cairn_tests::manual::example::Example;
 use cairn_tests::s3;
 
-use super::{Page, as_printed, await_shop, open_shop, unprinted};
+use super::{Page, as_printed, await_shop, has_orders, open_shop, trials, unprinted};
 use crate::cluster::{Cluster, DISK_MODEL};
 use crate::scenarios::backups::serve;
 use crate::scenarios::installation;
+use crate::scenarios::printed::shows;
 use crate::scenarios::typing::{apply, patiently, typed};
 
 pub(super) const PAGES: [Page; 19] = [
@@ -46,7 +47,6 @@ fn disks(page: &mut Example, cluster: &Cluster) -> Result<()> {
 fn plugin(page: &mut Example, cluster: &Cluster) -> Result<()> {
     installation::upgrade(cluster, &["branches.enabled=true"])?;
     open_shop(cluster)?;
-    installation::upgrade(cluster, &["hooks.namespaces={shop}"])?;
     page.run_rest(cluster)
 }
 
@@ -56,21 +56,17 @@ fn snapshots(page: &mut Example, cluster: &Cluster) -> Result<()> {
 }
 
 fn hooks(page: &mut Example, cluster: &Cluster) -> Result<()> {
+    page.run_through("helm upgrade", cluster)?;
     unprinted(
         cluster,
         "kubectl -n cairn-system rollout status deployment/cairn-operator --timeout=30s",
     )?;
-    page.run_rest(cluster)?;
-    unprinted(
-        cluster,
-        "kubectl -n shop delete snapshotschedule often
-        kubectl -n shop annotate pod db-0 cairn.storage/pre-snapshot- cairn.storage/post-snapshot-",
-    )
+    page.run_rest(cluster)
 }
 
 fn branch(page: &mut Example, cluster: &Cluster) -> Result<()> {
-    unprinted(cluster, "kubectl create namespace staging")?;
     page.run_rest(cluster)?;
+    has_orders(cluster, "staging", "data")?;
     unprinted(
         cluster,
         "kubectl delete namespace staging --wait=false
@@ -130,7 +126,8 @@ fn static_provisioning(page: &mut Example, cluster: &Cluster) -> Result<()> {
         cluster,
         "kubectl delete -f reports-pvc.yaml -f reports-pv.yaml
         kubectl cairn volume delete reports --now --force",
-    )
+    )?;
+    trials::repair_filesystem(cluster)
 }
 
 fn kubevirt(page: &mut Example, cluster: &Cluster) -> Result<()> {
@@ -141,11 +138,15 @@ fn kubevirt(page: &mut Example, cluster: &Cluster) -> Result<()> {
 fn migration(page: &mut Example, cluster: &Cluster) -> Result<()> {
     let manifest: String = include_str!("../migration.yaml").replace("mover", "web");
     apply(cluster, "web", &manifest)?;
-    patiently("the pod writes", || typed(cluster, "exec web-0 -- test -s /data/log"))?;
+    patiently("the pod has a file", || {
+        unprinted(cluster, "kubectl exec web-0 -- sh -c 'echo 42 orders >/data/orders'")
+    })?;
     page.run_rest(cluster)?;
+    trials::encrypt(cluster)?;
+    shows(cluster, "kubectl exec web-0 -- cat /data/orders", "42 orders", 1)?;
     unprinted(
         cluster,
-        r#"kubectl patch pv $(kubectl get pvc data-web-0 -o jsonpath={.spec.volumeName}) -p '{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}'
+        r#"kubectl patch $(kubectl get pv -o name | grep pvc-) -p '{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}'
         kubectl delete statefulset web"#,
     )
 }
