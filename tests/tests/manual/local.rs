@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::manual::LOCAL_CLUSTER;
 use cairn_tests::manual::example;
@@ -31,11 +31,14 @@ fn a_local_cluster_does_what_its_page_says() -> Result<()> {
         })?;
         Ok(cluster)
     })?;
+    let mut printed: usize = 0;
     example::follow("start/local-cluster.md", |page| {
         page.relocate("/tmp/", "/var/lib/");
         let mut section = |heading: &str| -> Result<()> {
-            // Fails if the section has a command outside its fenced blocks, which would not be run.
-            LOCAL_CLUSTER.follow(heading, |rest| Ok(std::iter::from_fn(|| rest.file().ok()).count()))?;
+            printed += LOCAL_CLUSTER
+                .run(heading, |line| Ok(format!("{line}\n")))?
+                .lines()
+                .count();
             page.run_section(heading, &machine)
         };
         section("Create and write a volume")?;
@@ -48,6 +51,8 @@ fn a_local_cluster_does_what_its_page_says() -> Result<()> {
         machine.wait_until_healthy()?;
         section("Kill an engine")
     })?;
+    let fenced: usize = example::commands("start/local-cluster.md")?.len();
+    ensure!(printed == fenced, "a command outside the `console` blocks was not run");
     drop(cluster);
     Ok(fs::remove_dir_all(dir)?)
 }

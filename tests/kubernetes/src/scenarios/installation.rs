@@ -46,7 +46,9 @@ pub(crate) fn install_with_witness(cluster: &Cluster, values: &[&str]) -> Result
     let (witness, storage): (&String, &[String]) = nodes.split_last().context("no node runs")?;
     let own: [String; 3] = [
         format!("pools[0].spec.selector.nodes={{{}}}", storage.join(",")),
-        format!("pools[1].name=witness,pools[1].spec.directory.size=1Gi,pools[1].spec.selector.nodes={{{witness}}}"),
+        format!(
+            "pools[1].name=witness,pools[1].spec.directory.size=1Gi,pools[1].spec.directory.reserve=1Gi,pools[1].spec.selector.nodes={{{witness}}}"
+        ),
         "storageClasses[0].name=cairn,storageClasses[0].parameters.replicas=2".to_owned(),
     ];
     let flags: String = set(&[values, &own.each_ref().map(String::as_str)].concat());
