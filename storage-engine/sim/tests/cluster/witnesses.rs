@@ -127,8 +127,8 @@ fn flattening_leaves_most_of_the_witness_to_clients() {
     check(&mut cluster, 0, &clone, 0..CHUNKS, 7);
 }
 
-#[test]
-fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads() {
+/// An open volume that is being restored, beside a small witness, while its second replica is down.
+fn restore_during_outage() -> (Cluster, GroupSpec, DeviceId) {
     let mut cluster: Cluster = cluster();
     leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
     cluster.run(Duration::from_secs(10));
@@ -136,13 +136,23 @@ fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads(
     let device: DeviceId = cluster.open(0, &spec);
     cluster.crash(1);
     cluster.run(Duration::from_secs(2));
+    (cluster, spec, device)
+}
+
+fn supply_command(chunk: u64) -> Command {
+    let piece: Supplied = Supplied {
+        blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
+        data: vec![7; CHUNK_BYTES as usize].into(),
+    };
+    Command::Restore(VOLUME, RestoreStep::Supply(vec![piece]))
+}
+
+#[test]
+fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads() {
+    let (mut cluster, spec, device): (Cluster, GroupSpec, DeviceId) = restore_during_outage();
     let supply = |cluster: &mut Cluster, chunk: u64| {
-        let piece: Supplied = Supplied {
-            blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
-            data: vec![7; CHUNK_BYTES as usize].into(),
-        };
         cluster.run(Duration::from_millis(50));
-        cluster.command(0, Command::Restore(VOLUME, RestoreStep::Supply(vec![piece])))
+        cluster.command(0, supply_command(chunk))
     };
     let refused: u64 = (0..CHUNKS).find(|chunk| supply(&mut cluster, *chunk).is_err()).unwrap();
     assert_mostly_free(&mut cluster, VOLUME);
@@ -160,23 +170,11 @@ fn a_restore_leaves_most_of_the_witness_to_clients_and_still_serves_their_reads(
 
 #[test]
 fn readers_of_a_restore_leave_half_of_the_witness_to_writers() {
-    let mut cluster: Cluster = cluster();
-    leave_room(&mut cluster, BALLAST, WITNESS, ROOM_BLOCKS);
-    cluster.run(Duration::from_secs(10));
-    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, 2], Some(Base::backup(BLOCKS)));
-    let device: DeviceId = cluster.open(0, &spec);
-    cluster.crash(1);
-    cluster.run(Duration::from_secs(2));
+    let (mut cluster, _, device): (Cluster, GroupSpec, DeviceId) = restore_during_outage();
     let is_refused = |chunk: &u64| {
         cluster.submit(0, device, read_op(*chunk));
         cluster.run(Duration::from_millis(100));
-        let piece: Supplied = Supplied {
-            blocks: chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS,
-            data: vec![7; CHUNK_BYTES as usize].into(),
-        };
-        cluster
-            .command(0, Command::Restore(VOLUME, RestoreStep::Supply(vec![piece])))
-            .is_err()
+        cluster.command(0, supply_command(*chunk)).is_err()
     };
     let supplied: u64 = (0..CHUNKS).find(is_refused).unwrap() * CHUNK_BLOCKS;
     assert!(
