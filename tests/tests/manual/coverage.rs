@@ -5,11 +5,12 @@ use std::fs;
 use anyhow::{Result, ensure};
 use cairn_tests::manual::example::{commands, docs};
 
-const SCRIPTS: [&str; 7] = [
+const SCRIPTS: [&str; 8] = [
     include_str!("local.rs"),
     include_str!("nodes.rs"),
     include_str!("standalone.rs"),
     include_str!("volumes.rs"),
+    include_str!("../../kubernetes/src/scenarios/cloudnative_pg.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/first_steps.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/nodes.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/volumes.rs"),
@@ -27,12 +28,8 @@ const EXPLANATIONS: [&str; 8] = [
     "start/requirements.md",
     "start/sizing.md",
 ];
-/// The first needs a container engine, and the second shows screenshots instead. A scenario of its own runs the third's commands.
-const WITHOUT_OUTPUTS: [&str; 3] = [
-    "start/from-source.md",
-    "operations/dashboard.md",
-    "kubernetes/database-operators.md",
-];
+/// The first needs a container engine, and the second shows screenshots instead.
+const WITHOUT_OUTPUTS: [&str; 2] = ["start/from-source.md", "operations/dashboard.md"];
 
 #[test]
 fn every_task_page_has_an_example_that_is_run() -> Result<()> {

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_release::oci::{Image, Layer};
-use cairn_support::{go, progress, root};
+use cairn_support::{go, progress};
+use cairn_tests::manual::example::{self, Example};
 use serde_json::{Value, json};
 
 use super::printed::{run, shows};
@@ -14,7 +15,6 @@ use super::typing::{apply, patiently, typed};
 use super::{installation, plugin};
 use crate::cluster::{Cluster, images};
 
-const MANUAL: &str = "docs/kubernetes/database-operators.md";
 const INSTANCES: [&str; 2] = ["pg-1", "pg-2"];
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
@@ -34,9 +34,11 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         )?;
         has_orders(cluster, "shop", 100)
     })?;
-    progress::during("it adopts a branch", |_| branch(cluster))?;
-    progress::during("its PVCs are reverted", |_| revert(cluster))?;
-    progress::during("it adopts undeleted PVCs", |_| undelete(cluster))
+    example::follow("kubernetes/database-operators.md", |page| {
+        progress::during("it adopts a branch", |_| branch(page, cluster))?;
+        progress::during("its PVCs are reverted", |_| revert(page, cluster))?;
+        progress::during("it adopts undeleted PVCs", |_| undelete(page, cluster))
+    })
 }
 
 /// The release's manifest, with an image of the operator that was built here.
@@ -125,46 +127,28 @@ fn has_orders(cluster: &Cluster, namespace: &str, count: u32) -> Result<()> {
     everywhere(count + 1)
 }
 
-/// Runs the manual's command that has these words.
-fn printed(cluster: &Cluster, words: &str) -> Result<()> {
-    let manual: String = fs::read_to_string(root().join(MANUAL))?;
-    let mut commands = manual.lines().filter_map(|line| line.strip_prefix("    kubectl "));
-    let command: &str = commands
-        .find(|line| line.contains(words))
-        .with_context(|| format!("{MANUAL} has no command with '{words}'"))?;
-    print!("{}", run(cluster, &format!("kubectl {command}"))?);
-    Ok(())
-}
-
-fn branch(cluster: &Cluster) -> Result<()> {
+fn branch(page: &mut Example, cluster: &Cluster) -> Result<()> {
     let grant: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeGrant", "metadata": {"name": "staging", "namespace": "shop"}, "spec": {"to": ["staging"]}});
     apply(cluster, "grant", &grant.to_string())?;
-    printed(cluster, "cairn branch")?;
+    page.run_through("cairn branch", cluster)?;
     deploy(cluster, "staging")?;
     has_orders(cluster, "staging", 101)?;
     typed(cluster, "delete namespace staging --wait=false")?;
     has_orders(cluster, "shop", 101)
 }
 
-fn revert(cluster: &Cluster) -> Result<()> {
-    printed(cluster, "snapshot create")?;
+fn revert(page: &mut Example, cluster: &Cluster) -> Result<()> {
+    page.run_through("snapshot create", cluster)?;
     query(cluster, "shop", "drop table orders")?;
-    printed(cluster, "hibernation=on")?;
-    let manual: String = fs::read_to_string(root().join(MANUAL))?;
-    let block: Option<(&str, &str)> = manual
-        .split_once("```yaml\n")
-        .and_then(|(_, rest)| rest.split_once("```"));
-    apply(cluster, "revert", block.context("the manual shows no VolumeRevert")?.0)?;
-    shows(cluster, "kubectl get volumerevert -n shop -o wide", " Reverted ", 1)?;
-    printed(cluster, "hibernation=off")?;
+    page.run_through("hibernation=off", cluster)?;
     has_orders(cluster, "shop", 102)
 }
 
 /// The PVCs belong to the `Cluster`, and are deleted with it.
-fn undelete(cluster: &Cluster) -> Result<()> {
-    printed(cluster, "delete -n")?;
+fn undelete(page: &mut Example, cluster: &Cluster) -> Result<()> {
+    page.run_through("delete -n", cluster)?;
     shows(cluster, "kubectl get pvc -n shop -o name", "pg-", 0)?;
-    printed(cluster, "cairn undelete")?;
+    page.run_through("cairn undelete", cluster)?;
     deploy(cluster, "shop")?;
     has_orders(cluster, "shop", 103)
 }
