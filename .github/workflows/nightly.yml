@@ -17,7 +17,7 @@ jobs:
       matrix:
         arguments:
           - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost kube-directories
-          - --strict --long kube-pools kube-scale kube-velero kube-cloudnative-pg kube-throttled
+          - --strict --long kube-pools kube-scale kube-velero kube-cloudnative-pg kube-throttled kube-examples
           - --strict --long kube-real-node kube-real-disks kube-outage
           - --strict --long kube-full
           - --strict --long kube-e2e

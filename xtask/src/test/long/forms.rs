@@ -37,6 +37,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-teams", &["kube", "--scratch", "test", "--teams-only"]),
     kube("kube-shared", &["kube", "--scratch", "test", "--shared-only"]),
     kube("kube-salvage", &["kube", "--scratch", "test", "--salvage-only"]),
+    kube("kube-examples", &["kube", "--scratch", "examples"]),
     kube("kube-lost", &["kube", "--scratch", "test", "--lost-only"]),
     kube("kube-directories", &["kube", "--scratch", "test", "--directories-only"]),
     kube("kube-real-node", &["kube", "--scratch", "test", "--real-node-only"]),
