@@ -166,6 +166,11 @@ impl Dashboard {
         if let Some((_, kind, content)) = ASSETS.iter().find(|(name, ..)| *name == page) {
             return ([(header::CONTENT_TYPE, *kind)], *content).into_response();
         }
+        // Pages link to each other and to their assets relatively, which works only at the top level.
+        if let Some((first, rest)) = page.split_once('/') {
+            let up: String = "../".repeat(1 + rest.matches('/').count());
+            return axum::response::Redirect::to(&format!("{up}{first}")).into_response();
+        }
         let (status, html): (StatusCode, String) = match *method {
             Method::GET | Method::HEAD => pages::show(self, page, &query),
             Method::POST if page == "do" => pages::carry_out(self, &Fields::parse(body)),

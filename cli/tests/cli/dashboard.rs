@@ -70,7 +70,7 @@ fn pages_of_ten_thousand_volumes_are_small() {
         all
     };
     let first: [&str; 4] = ["", "style.css", "live.js", "icon.svg"];
-    let pages: [(String, &str); 7] = [
+    let pages: [(String, &str); 9] = [
         (
             get(&first),
             r#"critical">3,333 degraded</span> <span class="badge good">6,667 healthy"#,
@@ -83,6 +83,8 @@ fn pages_of_ten_thousand_volumes_are_small() {
         (get(&["volumes?sort=data&page=2"]), "51 to 100 of 10,000"),
         (get(&["volumes?q=TEAM-7/&health=degraded"]), "team-7/<wbr>data-9807"),
         (get(&["space"]), "team-61/<wbr>data-10001"),
+        (get(&["volumes/"]), "location: ../volumes\r\n"),
+        (get(&["no/such/page"]), "location: ../../no\r\n"),
         // Then a new look is due.
         (
             std::thread::sleep(Duration::from_secs(4)),
