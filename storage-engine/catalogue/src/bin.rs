@@ -13,6 +13,7 @@ use cairn_core::SNAPSHOTS_MAX;
 
 use crate::VolumeKey;
 use crate::catalogue::Catalogue;
+use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
 
 /// Each costs as much as an idle volume.
@@ -57,7 +58,9 @@ impl Expiry {
 
 /// How many of a volume's snapshots the bin may hold.
 pub fn snapshots_max(catalogue: &Catalogue, group: GroupId) -> usize {
-    let others: usize = catalogue.snapshots_of(group).filter(|own| own.binned.is_none()).count();
+    // Those that are being deleted do not count: otherwise each purge would cause the next.
+    let stays = |own: &&SnapshotRecord| own.binned.is_none() && own.phase != SnapshotPhase::Deleting;
+    let others: usize = catalogue.snapshots_of(group).filter(stays).count();
     match catalogue.volumes.get(&group) {
         Some(volume) if volume.hidden => SNAPSHOTS_MAX,
         _ => (SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX)

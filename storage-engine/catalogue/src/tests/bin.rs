@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
 use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict};
@@ -114,6 +115,32 @@ fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
             .collect();
         assert!(due.iter().eq(&catalogue.bin()[..count]), "{unix_s}: {due:?}");
     }
+}
+
+#[test]
+fn a_purged_snapshot_that_is_not_gone_yet_pushes_no_other_out() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
+    for number in 0..=SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX {
+        let snapshot: Option<SnapshotId> = Some(add_snapshot(&mut catalogue, group, &format!("s{number}")));
+        let command: UndoCommand = UndoCommand::Bin {
+            item: Item { group, snapshot },
+            binned: Binned {
+                deleted_unix_s: 0,
+                until_unix_s: 2400,
+            },
+            with_snapshots: None,
+        };
+        if number < SNAPSHOTS_EACH_MAX {
+            run(&mut catalogue, &Command::Undo(command)).unwrap();
+        }
+    }
+    let due = |catalogue: &Catalogue| Expiry::default().due(catalogue, 0, Duration::ZERO);
+    let [(_, item)] = due(&catalogue)[..] else {
+        panic!("not exactly one is due")
+    };
+    run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item, 0))).unwrap();
+    assert_eq!(due(&catalogue), []);
 }
 
 /// A bin with one volume for each of these tenants, deleted in this order.
