@@ -56,7 +56,10 @@ impl Planner {
                 .disks
                 .iter()
                 .filter(|disk| disk.takes_replicas() || node.drain.retires());
-            for disk in disks.filter(|disk| !seen.serves(disk.id) && !catalogue.is_given_up(disk.id)) {
+            // If all its disks were removed before, none is left to give up. It is waited for in the same way.
+            let is_bare: bool =
+                is_silent && node.drain.retires() && node.disks.iter().all(|disk| catalogue.is_taken_out(disk.id));
+            for disk in disks.filter(|disk| !seen.serves(disk.id) && (is_bare || !catalogue.is_given_up(disk.id))) {
                 let is_heard = verdict.is_some_and(|verdict| verdict.silent.is_zero());
                 let since: Duration = before.get(&disk.id).copied().filter(|_| !is_heard).unwrap_or(now);
                 self.missing.insert(disk.id, since);
@@ -70,7 +73,11 @@ impl Planner {
                     self.patience_with_disk(seen, node, disk)
                 };
                 if patience.is_some_and(|patience| missing_for >= patience) {
-                    proposals.push((Command::GiveUpDisk(disk.id), "a disk is lost"));
+                    proposals.push(if is_bare {
+                        forget(node.id, Fate::Retired, "a retired node without disks is unreachable")
+                    } else {
+                        (Command::GiveUpDisk(disk.id), "a disk is lost")
+                    });
                 }
             }
         }
@@ -96,10 +103,10 @@ impl Planner {
 
     /// How long the disks of a silent node are waited for.
     fn patience_with_node(&self, catalogue: &Catalogue, node: &NodeRecord, now: Duration) -> Option<Duration> {
-        let usual: Duration = self.settings.lost_after?;
         if node.drain.retires() && catalogue.groups().all(|group| !group.is_on(node.id)) {
-            return Some(usual.min(UNEXPECTED_AFTER));
+            return Some(self.settings.lost_after.unwrap_or(Duration::MAX).min(UNEXPECTED_AFTER));
         }
+        let usual: Duration = self.settings.lost_after?;
         let is_connected = self
             .connected_since
             .is_some_and(|since| now >= since + usual.min(AFTER_OUTAGE));
@@ -157,15 +164,17 @@ fn left_behind(catalogue: &Catalogue, seen: &Observation, silent: &BTreeSet<Node
         let is_empty: bool = node.disks.iter().all(|disk| catalogue.is_removed(disk.id));
         silent.contains(&node.id) && !is_heard && is_empty && catalogue.is_gone(node)
     };
-    let forget = |node: &NodeRecord| {
+    let proposal = |node: &NodeRecord| {
         let noted = catalogue.former_nodes().find(|former| former.id == node.id);
         let fate: Fate = noted.map_or(Fate::Lost, |former| former.fate);
-        (
-            PlacementCommand::SetFate { node: node.id, fate }.into(),
-            "a node whose disks are lost is unreachable",
-        )
+        forget(node.id, fate, "a node whose disks are lost is unreachable")
     };
-    catalogue.nodes.values().filter(is_left).map(forget).collect()
+    catalogue.nodes.values().filter(is_left).map(proposal).collect()
+}
+
+/// Forgets a node that has no disk in service.
+fn forget(node: NodeId, fate: Fate, reason: &'static str) -> Proposal {
+    (PlacementCommand::SetFate { node, fate }.into(), reason)
 }
 
 /// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.

@@ -55,6 +55,30 @@ fn a_node_that_registers_without_a_disk_in_service_and_dies_is_forgotten() {
 }
 
 #[test]
+fn a_node_whose_disks_were_removed_is_forgotten_only_if_it_retires() {
+    for retires in [false, true] {
+        let mut scene: Scene = Scene::new(3, &[]);
+        // A retirement does not need it.
+        scene.planner.settings.lost_after = (!retires).then_some(Duration::from_secs(1));
+        scene.run(Command::RegisterNode(record(4)));
+        scene.run(PlacementCommand::EmptyDisk(disk(4)));
+        scene.run(PlacementCommand::RemoveDisk(disk(4)));
+        scene.run(MaintenanceCommand::SetDrain {
+            node: node(4),
+            holder: "cli".to_owned(),
+            request: Some(DrainRequest { retires, valid_s: 60 }),
+        });
+        scene.silence(&[4]);
+        scene.look(0);
+        scene.look(29);
+        assert!(scene.catalogue.nodes.contains_key(&node(4)), "it may be restarting");
+        scene.look(1);
+        assert_eq!(scene.catalogue.nodes.contains_key(&node(4)), !retires);
+        assert_eq!(scene.catalogue.is_retired(node(4)), retires);
+    }
+}
+
+#[test]
 fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     let mut scene = Scene::new(4, &[&[1, 2, 3], &[3]]);
     scene.made();
