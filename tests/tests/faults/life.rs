@@ -206,3 +206,26 @@ fn disks_that_were_replaced_or_removed_are_not_missed() -> Result<()> {
         until_said(cluster, "status", |said| said.contains("All is well"))
     })
 }
+
+#[test]
+fn a_disk_that_was_formatted_in_place_is_not_missed() -> Result<()> {
+    with_fresh(&options(3, Some(600)), |cluster| {
+        let path: PathBuf = cluster.dir().join("a.disk");
+        let format = |cluster: &Cluster| {
+            wait::until("it is closed", TIMEOUT, || {
+                cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
+            })
+        };
+        // The configured disk becomes an added one, too.
+        add(cluster, &cluster.dir().join("second.disk"), "default")?;
+        wait::until("it is removed", TIMEOUT, || {
+            cairn(cluster, &format!("disk remove a:{}", path.display()))
+        })?;
+        format(cluster)?;
+        cairn(cluster, &format!("disk add a:{}", path.display()))?;
+        cluster.engines[0].kill()?;
+        format(cluster)?;
+        cluster.engines[0].start()?;
+        until_said(cluster, "status", |said| said.contains("All is well"))
+    })
+}
