@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, pem};
+use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, Standing, pem};
 
 use crate::config::{ClusterTls, Config};
 use crate::state::Engine;
@@ -74,8 +74,12 @@ fn renew(tls: &ClusterTls) -> Result<bool> {
     let current = pem::certificates(&tls.paths.certificate)?;
     let identity = Identity::of(current.first().context("no certificate")?)?;
     let authority = Authority::load(&tls.paths.authority, key)?;
-    if authority.stands_by(pem::text(&tls.paths.certificate)?.as_bytes(), &identity) {
-        return Ok(false);
+    let text: String = pem::text(&tls.paths.certificate)?;
+    match authority.standing(text.as_bytes(), &identity) {
+        Standing::Good => return Ok(false),
+        // The CA is being rotated, and a renewal would undo that.
+        Standing::Foreign if authority.trusts(text.as_bytes()) => return Ok(false),
+        Standing::Foreign | Standing::Due | Standing::Useless => {}
     }
     let issued = authority.issue(&identity, DAYS)?;
     tls.paths
@@ -139,5 +143,29 @@ mod tests {
         assert!(renew(&tls).unwrap());
         let renewed = pem::text(&tls.paths.certificate).unwrap();
         assert!(authority.stands_by(renewed.as_bytes(), &identity));
+    }
+
+    #[test]
+    fn a_rotation_of_the_authority_is_not_undone() {
+        let dir: tempfile::TempDir = tempfile::tempdir().unwrap();
+        create_authority(&config(dir.path(), "a"), "prod").unwrap();
+        let tls: ClusterTls = config(dir.path(), "a").tls.unwrap();
+        let identity: Identity = "prod/engine/a".parse().unwrap();
+        let (new, new_key): (Authority, String) = Authority::create("prod").unwrap();
+        let both: String = pem::text(&tls.paths.authority).unwrap() + new.certificate();
+        let install = |days: u32, bundle: &str| {
+            let issued: cairn_tls::Issued = new.issue(&identity, days).unwrap();
+            tls.paths.write(&issued.certificate, &issued.key, bundle).unwrap();
+        };
+        install(DAYS, &both);
+        assert!(!renew(&tls).unwrap());
+        install(0, new.certificate());
+        let refusal: String = renew(&tls).unwrap_err().to_string();
+        assert!(refusal.contains("belongs to none"), "{refusal}");
+        install(0, &both);
+        pem::write_private(tls.authority_key.as_ref().unwrap(), &new_key).unwrap();
+        assert!(renew(&tls).unwrap());
+        assert!(new.has_issued(pem::text(&tls.paths.certificate).unwrap().as_bytes()));
+        assert_eq!(pem::text(&tls.paths.authority).unwrap(), both);
     }
 }

@@ -32,11 +32,17 @@ pub enum AuthorityError {
     /// Key or certificate cannot be used.
     #[error("the CA cannot issue the certificate: {0}")]
     Unusable(#[from] rcgen::Error),
+    /// Whatever it signed would be refused.
+    #[error("the CA's key belongs to none of the CA certificates: put the key and the certificate of one CA together")]
+    Mismatch,
 }
 
 /// See the module.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    /// The certificate of the key.
+    own: CertificateDer<'static>,
+    /// That one and, during a rotation, those of other CAs.
     certificate: String,
     cluster: Option<String>,
 }
@@ -78,11 +84,12 @@ impl Authority {
         params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = params.self_signed(&key)?.pem();
+        let certificate: rcgen::Certificate = params.self_signed(&key)?;
         let key_pem = key.serialize_pem();
         let authority = Self {
             issuer: Issuer::new(params, key),
-            certificate,
+            own: certificate.der().clone(),
+            certificate: certificate.pem(),
             cluster: Some(cluster.to_owned()),
         };
         Ok((authority, key_pem))
@@ -96,16 +103,21 @@ impl Authority {
         Self::from_pem(&pem::text(certificate)?, &pem::text(key)?)
     }
 
-    /// The one with this certificate and this key, both as PEM.
+    /// The one with this certificate and this key, both as PEM. The certificate may be in a bundle with others.
     ///
     /// # Errors
     /// If they cannot be used.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
-        let own = CertificateDer::from_pem_slice(certificate.as_bytes());
-        let key = KeyPair::from_pem(key)?;
+        let key: KeyPair = KeyPair::from_pem(key)?;
+        let has_key = |one: &CertificateDer<'_>| {
+            X509Certificate::from_der(one)
+                .is_ok_and(|(_, parsed)| *parsed.public_key().subject_public_key.data == *key.der_bytes())
+        };
+        let own: CertificateDer<'static> = bundle(certificate).find(has_key).ok_or(AuthorityError::Mismatch)?;
         Ok(Self {
-            issuer: Issuer::from_ca_cert_pem(certificate, key)?,
-            cluster: own.ok().as_ref().and_then(identity::cluster_of),
+            issuer: Issuer::from_ca_cert_der(&own, key)?,
+            cluster: identity::cluster_of(&own),
+            own,
             certificate: certificate.to_owned(),
         })
     }
@@ -130,8 +142,7 @@ impl Authority {
         if !Identity::of(&certificate).is_ok_and(|named| named == *identity) {
             return Standing::Useless;
         }
-        let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        let own = own.ok().as_ref().and_then(validity);
+        let own: Option<(i64, i64)> = validity(&self.own);
         // Then it is this machine's clock that is wrong, and nothing that is issued by it would be believed elsewhere.
         if own.is_some_and(|(begin, end)| !(begin..=end).contains(&now)) {
             return Standing::Good;
@@ -159,8 +170,14 @@ impl Authority {
 
     /// Whether the authority's key has signed a certificate that holds at `time`.
     fn has_signed(&self, certificate: &CertificateDer<'_>, time: i64) -> bool {
-        let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        own.is_ok_and(|own| has_signed(own, certificate, time))
+        has_signed(self.own.clone(), certificate, time)
+    }
+
+    /// Whether a certificate, as PEM, is from any CA of the bundle.
+    pub fn trusts(&self, certificate: &[u8]) -> bool {
+        let now: i64 = OffsetDateTime::now_utc().unix_timestamp();
+        CertificateDer::from_pem_slice(certificate)
+            .is_ok_and(|certificate| bundle(&self.certificate).any(|root| has_signed(root, &certificate, now)))
     }
 
     /// The cluster that it is for, if its certificate says so.
@@ -258,6 +275,10 @@ pub(crate) fn has_signed(root: CertificateDer<'_>, certificate: &CertificateDer<
     let time: UnixTime = UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.try_into().unwrap_or(0)));
     let parsed = ParsedCertificate::try_from(certificate);
     parsed.is_ok_and(|parsed| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], time, algorithms).is_ok())
+}
+
+fn bundle(pem: &str) -> impl Iterator<Item = CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()
 }
 
 /// From when to when a certificate holds, in seconds since 1970.
