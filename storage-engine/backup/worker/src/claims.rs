@@ -12,7 +12,16 @@ pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
 
 /// The PVC and the PersistentVolume that were stored with a backup.
 pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
-    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
+    let objects: [Value; 2] = serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()?;
+    Some(objects.map(portable))
+}
+
+/// Drops the names of nodes and of an attributes class, which another cluster may not have. Only a sleep's backup stores them.
+fn portable(mut object: Value) -> Value {
+    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.retain(|field, _| field != "nodeAffinity" && field != "volumeAttributesClassName");
+    }
+    object
 }
 
 /// The PersistentVolume and the PVC, each reserved for the other.
@@ -43,4 +52,23 @@ pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}),
         claim,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_objects_name_no_node_and_no_attributes_class() {
+        let note: Value = json!({"spec": {
+            "storageClassName": "local", "volumeAttributesClassName": "gold", "nodeAffinity": {"required": "node1"},
+        }});
+        for object in objects(&note, ("shop", "data"), "v", 4096).map(portable) {
+            let text: String = object.to_string();
+            assert!(
+                text.contains("local") && !text.contains("gold") && !text.contains("node1"),
+                "{text}"
+            );
+        }
+    }
 }
