@@ -83,7 +83,11 @@ fn drivers(read: Files<'_>) -> Check {
         found("nbd is not loaded; the CSI driver tries to load it")
             .warn_if(true, "modprobe nbd && echo nbd > /etc/modules-load.d/cairn.conf")
     } else if is_loaded("ublk-control") {
-        found("ublk is loaded, nbd is missing")
+        // The CSI driver chooses ublk by itself only if its devices can grow.
+        found("ublk is loaded, nbd is missing").warn_if(
+            version(&read("/proc/sys/kernel/osrelease")) < (6, 16),
+            "before Linux 6.16, ublk cannot expand volumes, so FUSE is used unless csi.device is ublk: install a kernel with the module nbd",
+        )
     } else if has("fuse") && has("loop") {
         found("no nbd or ublk; FUSE is slower").warn_if(true, "install a kernel with the module nbd, and load it")
     } else {
@@ -223,13 +227,14 @@ mod tests {
 
     #[test]
     fn what_is_in_the_way_has_a_remedy() {
-        let cases: [Case; 11] = [
+        let cases: [Case; 12] = [
             (kernel, "osrelease", "5.14.0-503.11.1.el9_5.x86_64", Warning),
             (kernel, "osrelease", "6.1.0", Ok),
             (drivers, "devices", " 43 nbd", Ok),
             (drivers, "modules.dep", "kernel/drivers/block/nbd.ko.xz:", Warning),
             (drivers, "modules.dep", "a/fuse.ko:\nb/loop.ko:", Warning),
             (drivers, "misc", "229 fuse", Failed),
+            (drivers, "misc", "120 ublk-control", Warning),
             (processors, "cpuinfo", "processor\nprocessor\nFeatures: aes crc32", Ok),
             (processors, "cpuinfo", "processor\nprocessor\nFeatures: crc32", Warning),
             (
