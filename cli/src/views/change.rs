@@ -1,5 +1,7 @@
 //! Entries of the audit log.
 
+use std::collections::BTreeSet;
+
 use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
@@ -83,13 +85,16 @@ impl ChangeView {
         let mut fields: Vec<(&String, &Value)> = self.asked.as_object().into_iter().flatten().collect();
         fields.sort_by_key(|(key, _)| (*key != "volume", *key != "volumes", *key != "name"));
         let field = |(key, value): (&String, &Value)| match (key.as_str(), value) {
-            ("name" | "volume" | "node", Value::String(name)) => Some(name.clone()),
-            ("size_bytes", size) => Some(ByteSize(size.as_u64()?).to_string()),
-            (_, Value::Bool(_)) => Some(key.replace('_', " ")),
-            ("nodes" | "limits" | "actor", _) if !value.is_string() => None,
-            _ => non_empty(&assignments(key, value).join(", ")),
+            ("name" | "volume" | "node", Value::String(name)) => vec![name.clone()],
+            ("size_bytes", size) => Vec::from_iter(size.as_u64().map(|bytes| ByteSize(bytes).to_string())),
+            (_, Value::Bool(_)) => vec![key.replace('_', " ")],
+            ("nodes" | "limits" | "actor", _) if !value.is_string() => Vec::new(),
+            _ => assignments(key, value),
         };
-        let mut words: Vec<String> = fields.into_iter().filter_map(field).collect();
+        let mut words: Vec<String> = fields.into_iter().flat_map(field).collect();
+        // A request names a setting twice, once for engines of earlier releases.
+        let mut seen: BTreeSet<String> = BTreeSet::new();
+        words.retain(|word| !word.contains('=') || seen.insert(word.clone()));
         if let Some((first, claim)) = words.first_mut().zip(self.claim.as_ref()) {
             first.clone_from(claim);
         }
@@ -102,6 +107,12 @@ fn assignments(key: &str, value: &Value) -> Vec<String> {
     match value {
         Value::Object(fields) => Vec::from_iter(fields.iter().flat_map(|(key, value)| assignments(key, value))),
         Value::String(text) => vec![format!("{key}={text}")],
+        Value::Array(items) if items.iter().all(Value::is_string) => {
+            vec![format!(
+                "{key}={}",
+                Vec::from_iter(items.iter().filter_map(Value::as_str)).join(",")
+            )]
+        }
         _ => vec![format!("{key}={value}")],
     }
 }
@@ -161,12 +172,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nested_settings_are_listed_without_their_json() {
+    fn nested_settings_are_listed_once_and_without_their_json() {
         let change: control::Change = control::Change {
-            asked: r#"{"name": "data", "labels": {}, "settings": {"named": {"iops": "300", "pool": "hdd"}}}"#
+            asked: r#"{"name": "data", "labels": {}, "settings": {"named": {"iops": "300", "zones": "a,b"}}, "zones": ["a", "b"]}"#
                 .to_owned(),
             ..control::Change::default()
         };
-        assert_eq!(ChangeView::new(change, &|_| None).details(), "data, iops=300, pool=hdd");
+        assert_eq!(
+            ChangeView::new(change, &|_| None).details(),
+            "data, iops=300, zones=a,b"
+        );
     }
 }
