@@ -287,8 +287,8 @@ pub struct RestoreArgs {
     /// The name of the new volume
     #[arg(required_unless_present = "claims")]
     pub new: Option<String>,
-    /// Restore the newest scheduled backup of each PVC in a namespace, and print the PVCs and their PersistentVolumes
-    /// for `kubectl apply`
+    /// Restore the newest backup that a schedule or a sleep has made of each PVC in a namespace, and print the PVCs and
+    /// their PersistentVolumes for `kubectl apply`
     #[arg(long, requires_all = ["from", "namespace"], conflicts_with = "path")]
     pub claims: bool,
     /// With --claims: the target

@@ -165,6 +165,6 @@ pub struct CopyWorkerArgs {
     #[arg(long)]
     pub pool: Option<String>,
     /// Their replica count [default: the primary's]
-    #[arg(long, value_name = "1|3|5")]
+    #[arg(long, value_name = "1|2|3|5")]
     pub replicas: Option<u32>,
 }

@@ -200,7 +200,7 @@ pub struct ScrubArgs {
 pub struct ClearArgs {
     /// The device, partition or file
     pub path: PathBuf,
-    /// Offset of the block, in bytes from the start of the disk
+    /// Offset of the block, in bytes from the start of the disk, or of its region
     #[arg(long, value_name = "BYTE")]
     pub at: u64,
 }
