@@ -22,7 +22,7 @@ use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::control::takeover;
 use crate::control::{ControlService, scrub};
-use crate::disks::{DiskBackend, DiskSet, DiskView, ask, gateway, memory};
+use crate::disks::{DiskBackend, DiskSet, DiskState, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
 use crate::listen::nbd_tls::NbdTls;
@@ -285,7 +285,7 @@ fn assemble(
         disks.fail(stranger.disk, &stranger.reason);
     }
     for view in disks.views() {
-        if let crate::disks::DiskState::Failed(reason) = &view.state {
+        if let DiskState::Failed(reason) = &view.state {
             tracing::error!(path = %view.config.path.display(), reason, "a disk cannot be used");
         }
     }
@@ -461,10 +461,9 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
             }
             DiskEvent::AsksToOpen(disk, incarnation) => {
                 let engine = Arc::clone(&engine);
-                let fatal = fatal.clone();
                 spawn_boxed(async move {
                     if let Err(reason) = openings::open(&engine, disk, incarnation).await {
-                        give_up(&engine, disk, &reason, &fatal).await;
+                        engine.report_failure(disk, reason);
                     }
                 });
             }
@@ -499,13 +498,22 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
     }
 }
 
-/// A disk serves no more, or never will. An engine without any ends.
+/// A disk serves no more, or never will. An engine without any ends, since a restart may open it again. That is no use for a disk that
+/// has failed while it was opened: an engine without configured disks then goes on with its gateway file, so that a disk can be added.
 async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc::Sender<String>) {
     tracing::error!(%disk, reason, "the disk failed");
+    let was_opening = |region: &DiskView| !region.is_gateway() && region.state == DiskState::Recovering;
+    let needs_gateway: bool = engine.config.disks.is_empty() && engine.disks.regions_of(disk).iter().any(was_opening);
     engine.disks.fail(disk, reason);
     for region in engine.disks.regions_of(disk).iter().filter_map(DiskView::id) {
         engine.metrics.disk_failed(region);
         engine.meta.detach(region);
+    }
+    if needs_gateway && !engine.disks.any_usable() {
+        let open = || gateway::open(&engine.config.data_dir, engine.config.disk_defaults, &engine.disks);
+        if let Err(error) = tokio::task::block_in_place(|| open().and_then(|()| engine.start_disks())) {
+            tracing::error!(%error, "the gateway file cannot be used");
+        }
     }
     if let Err(error) = require_disk(&engine.disks) {
         let _ = fatal.send(error.to_string()).await;

@@ -1,12 +1,15 @@
 //! Cloned machines and disks: each is refused with an error that names it, and no data is lost.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{ClusterOptions, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, Engine, ports, wait};
+
+use crate::life::{cairn, until_said};
 
 const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,5 +115,35 @@ fn a_disk_that_was_put_back_to_an_older_copy_is_refused_by_name_at_each_start() 
         ensure!(log.contains("rolled back to an older copy") && log.contains("cairn disk replace"));
         ensure!(!log.contains("panicked"), "an engine panics");
         fill(cluster, 1, 3)
+    })
+}
+
+#[test]
+fn an_engine_whose_only_added_disk_is_refused_serves_clients_and_takes_another() -> Result<()> {
+    with_fresh(&options(), |cluster| {
+        cluster.create_volume("v", MIB)?;
+        let [disk, older, new]: [PathBuf; 3] = ["added", "older", "new"].map(|name| cluster.dir().join(name));
+        let add = |cluster: &Cluster, path: &PathBuf| {
+            fs::File::create(path)?.set_len(64 * MIB)?;
+            cairn(cluster, &format!("disk add c:{}", path.display()))
+        };
+        add(cluster, &disk)?;
+        let configured: PathBuf = cluster.engines[2].config.disks.remove(0);
+        wait::until("it is removed", TIMEOUT, || {
+            cairn(cluster, &format!("disk remove c:{}", configured.display()))
+        })?;
+        cluster.engines[2].terminate(TIMEOUT)?;
+        copy(&disk, &older)?;
+        cluster.engines[2].start()?;
+        cluster.engines[2].wait_ready(TIMEOUT)?;
+        fill(cluster, 2, 1)?;
+        cluster.engines[2].terminate(TIMEOUT)?;
+        fs::rename(&older, &disk)?;
+        cluster.engines[2].start()?;
+        until_said(cluster, "disk list", |said| {
+            said.contains("rolled back to an older copy")
+        })?;
+        wait::until("its clients are served", TIMEOUT, || fill(cluster, 2, 2))?;
+        add(cluster, &new).map(drop)
     })
 }

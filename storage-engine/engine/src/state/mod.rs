@@ -234,6 +234,12 @@ impl Engine {
         claimed
     }
 
+    /// Has a disk given up in turn with the failures that threads report.
+    pub(crate) fn report_failure(&self, disk: DiskId, reason: String) {
+        // Nobody receives it only if the engine is stopping.
+        let _ = self.events.send(DiskEvent::Failed(disk, reason));
+    }
+
     /// The memory that the engine may use now, if the kernel reports it.
     pub(crate) fn allowance(&self) -> Option<Allowance> {
         Allowance::read(
