@@ -98,6 +98,18 @@ impl Contexts {
         contexts.find(|context| context.engines.iter().any(|engine| engines.contains(engine)))
     }
 
+    /// Adds the others of these engines to each context that has one of them. Says whether that has changed any.
+    pub(crate) fn learn(&mut self, engines: &[String]) -> bool {
+        let before: Self = self.clone();
+        for context in self.contexts.values_mut() {
+            let new: Vec<String> = Vec::from_iter(engines.iter().filter(|one| !context.engines.contains(one)).cloned());
+            if new.len() < engines.len() {
+                context.engines.extend(new);
+            }
+        }
+        *self != before
+    }
+
     /// The one that is named, or the current one, if there is any.
     pub(crate) fn choose(&self, named: Option<&str>) -> Result<Option<&ContextRecord>, CliError> {
         let Some(name) = named.or(self.current.as_deref()) else {
@@ -124,6 +136,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn only_the_context_of_a_new_cluster_learns_its_engines() {
+        let record = |engine: &str| ContextRecord {
+            engines: vec![engine.to_owned()],
+            identity: PathBuf::new(),
+        };
+        let mut known: Contexts = Contexts {
+            current: None,
+            contexts: BTreeMap::from([("prod".to_owned(), record("b")), ("test".to_owned(), record("x"))]),
+        };
+        let members: [String; 3] = ["a", "b", "c"].map(str::to_owned);
+        assert!(known.learn(&members) && !known.learn(&members));
+        assert_eq!(known.contexts["prod"].engines, ["b", "a", "c"]);
+        assert_eq!(known.contexts["test"].engines, ["x"]);
+    }
 
     #[test]
     fn contexts_come_back_as_they_were_saved_and_are_for_their_owner_only() {
