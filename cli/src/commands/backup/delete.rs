@@ -1,5 +1,6 @@
 //! `cairn backup delete` and `collect`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_backup::{BackupId, BackupPath, Cluster, Filter, IDLE_MAX, Repository};
@@ -52,12 +53,15 @@ pub(super) fn delete(
         view.deleted.push(format!("{}/{id}", path.target));
     }
     let cluster: Option<Cluster> = job.cluster().ok();
-    // Without the cluster a snapshot stays until a later backup of its volume.
-    let _ = cluster.map(|cluster| {
-        meant
+    // Without the cluster a snapshot stays until a later backup of its volume, and the space is charged until a collection.
+    if let Some(cluster) = cluster {
+        let _ = meant
             .iter()
-            .try_for_each(|id| cluster.forget(&repository, &id.volume, &id.name))
-    });
+            .try_for_each(|id| cluster.forget(&repository, &id.volume, &id.name));
+        let _ = BTreeSet::from_iter(meant.iter().map(|id| &id.volume))
+            .into_iter()
+            .try_for_each(|volume| cluster.measure_space(&repository, Some(volume)));
+    }
     if collects {
         match cairn_backup::collect(&repository, IDLE_MAX, false) {
             Ok(collected) => view.collected = collected,
