@@ -90,9 +90,12 @@ pub struct Example {
     is_stale: bool,
 }
 
-/// Runs all commands of the page at `path`, relative to `docs`, in one terminal.
+/// Runs the commands of the page at `path`, relative to `docs`, in one terminal, except those of its sections on Kubernetes.
 pub fn run(path: &str, terminal: &dyn Terminal) -> Result<()> {
-    follow(path, |page| page.run_rest(terminal))
+    follow(path, |page| {
+        page.drop_kubernetes();
+        page.run_rest(terminal)
+    })
 }
 
 /// Passes the page to `script`, which must run all its commands.
@@ -120,6 +123,20 @@ impl Example {
     /// Replaces a path or another name in commands and files, and replaces it back in outputs.
     pub fn relocate(&mut self, printed: &str, real: &str) {
         self.relocations.push((printed.to_owned(), real.to_owned()));
+    }
+
+    /// Keeps only the commands under `heading`. Another script runs the rest of the page.
+    pub fn keep_section(&mut self, heading: &str) -> Result<()> {
+        self.steps.retain(|step| step.heading == heading);
+        ensure!(!self.steps.is_empty(), "no command is under '{heading}'");
+        Ok(())
+    }
+
+    /// Drops the commands of the sections that use `kubectl`, which a script on Kubernetes runs.
+    fn drop_kubernetes(&mut self) {
+        let uses_kubectl = self.steps.iter().filter(|step| step.command.starts_with("kubectl "));
+        let headings: Vec<String> = uses_kubectl.map(|step| step.heading.clone()).collect();
+        self.steps.retain(|step| !headings.contains(&step.heading));
     }
 
     fn relocated(&self, text: &str) -> String {

@@ -15,7 +15,7 @@ const COLUMNS: [&str; 8] = [
 /// Those of `kubectl`'s tables, which also depend on the release or the scheduler.
 const KUBECTL_COLUMNS: [&str; 7] = ["AGE", "ALLOCATED", "CREATED", "USED", "USED BY", "VERIFIED", "VERSION"];
 /// Prefixes of generated names and numbers, which consist of hexadecimal digits, dots and hyphens.
-const PREFIXES: [&str; 15] = [
+const PREFIXES: [&str; 16] = [
     "(id:",
     "(number ",
     "@asleep.",
@@ -31,6 +31,7 @@ const PREFIXES: [&str; 15] = [
     "generation ",
     "generation=",
     "nightly-",
+    "revision db-",
 ];
 /// UUIDs, dates and times of day. `x` is a hexadecimal digit.
 const SHAPES: [&str; 3] = ["xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", "xxxx-xx-xx", "xx:xx:xx"];

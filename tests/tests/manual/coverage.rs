@@ -5,12 +5,15 @@ use std::fs;
 use anyhow::{Result, ensure};
 use cairn_tests::manual::example::{commands, docs};
 
-const SCRIPTS: [&str; 8] = [
+const STANDALONE_SCRIPTS: [&str; 4] = [
     include_str!("local.rs"),
     include_str!("nodes.rs"),
     include_str!("standalone.rs"),
     include_str!("volumes.rs"),
+];
+const KUBERNETES_SCRIPTS: [&str; 5] = [
     include_str!("../../kubernetes/src/scenarios/cloudnative_pg.rs"),
+    include_str!("../../kubernetes/src/scenarios/examples/mistakes.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/first_steps.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/nodes.rs"),
     include_str!("../../kubernetes/src/scenarios/examples/volumes.rs"),
@@ -46,7 +49,10 @@ fn every_task_page_has_an_example_that_is_run() -> Result<()> {
                 ensure!(*has_output || is_silent, "docs/{path} shows no output of `{command}`");
             }
             if !commands.is_empty() {
-                let is_run: bool = SCRIPTS.iter().any(|script| script.contains(&format!("{path:?}")));
+                let has_page = |script: &&str| script.contains(&format!("{path:?}"));
+                let uses_kubectl: bool = commands.iter().any(|(command, _)| command.starts_with("kubectl "));
+                let is_run: bool =
+                    KUBERNETES_SCRIPTS.iter().any(has_page) || !uses_kubectl && STANDALONE_SCRIPTS.iter().any(has_page);
                 ensure!(is_run, "no test runs the example in docs/{path}");
             } else {
                 let is_listed: bool = EXPLANATIONS.contains(&&*path) || WITHOUT_OUTPUTS.contains(&&*path);

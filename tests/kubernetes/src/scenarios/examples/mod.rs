@@ -3,6 +3,7 @@
 //! The pages of one series share a cluster, and each leaves it as the next expects it.
 
 mod first_steps;
+mod mistakes;
 mod nodes;
 mod trials;
 mod volumes;
@@ -41,9 +42,10 @@ pub(crate) struct Options {
 type Page = (&'static str, fn(&mut Example, &Cluster) -> Result<()>);
 
 /// The pages for each cluster, with its number of nodes.
-fn all_series() -> [(u8, Vec<Page>); 2] {
+fn all_series() -> [(u8, Vec<Page>); 3] {
     [
         (3, first_steps::PAGES.into()),
+        (3, mistakes::PAGES.into()),
         (4, [&volumes::PAGES[..], &nodes::PAGES].concat()),
     ]
 }
