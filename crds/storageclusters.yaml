@@ -404,7 +404,7 @@ spec:
                       type: object
                   type: object
                 tolerations:
-                  description: Tolerations of the engines; if empty, all taints are tolerated. Running engines are not evicted.
+                  description: Tolerations of the engines; if empty, all taints are tolerated. An engine on a node with another taint stays while it is needed.
                   items:
                     properties:
                       effect:

@@ -48,7 +48,9 @@ impl View for IscsiView {
         let chap: String = match (&self.chap_user, &self.mutual_chap_user) {
             (Some(user), Some(mutual)) => format!("user {user}, mutual as {mutual}"),
             (Some(user), None) => format!("user {user}"),
-            (None, _) => "none: other machines cannot log in, unless allow_insecure_network includes iscsi".to_owned(),
+            (None, _) => {
+                "none: only loopback addresses can log in, unless allow_insecure_network includes iscsi".to_owned()
+            }
         };
         properties(&[
             ("Target", format!("{target}, LUN 0")),

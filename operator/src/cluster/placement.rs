@@ -10,7 +10,7 @@
 //!   if no volume, pod or replica of the catalogue needs the engine.
 //! - The chart's node plugin runs where the label is `true`. A node gets it only once it has a kubelet: a plugin's pod that never starts
 //!   would hold up the upgrade of the others.
-//! - The DaemonSet tolerates every taint. Taints that `spec.tolerations`, if set, does not cover keep new engines away and evict none.
+//! - The DaemonSet tolerates every taint. Taints that `spec.tolerations`, if set, does not cover keep new engines away, and unneeded ones leave.
 
 use std::collections::BTreeMap;
 

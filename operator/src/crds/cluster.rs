@@ -54,7 +54,7 @@ pub(crate) struct StorageClusterSpec {
     /// engine, even without disks. A running engine stays until no volume needs its node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) node_selector: BTreeMap<String, String>,
-    /// Tolerations of the engines; if empty, all taints are tolerated. Running engines are not evicted.
+    /// Tolerations of the engines; if empty, all taints are tolerated. An engine on a node with another taint stays while it is needed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tolerations: Vec<Toleration>,
     /// Nodes that never return from a drain, as in a managed node pool that is upgraded by replacing machines.

@@ -69,7 +69,7 @@ spec:
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "The backup worker is down: no backups run, and the other backup alerts cannot fire."
+            summary: "The backup worker is down: no scheduled backups run, and the other backup alerts cannot fire."
             description: "`cairn runbook BackupWorkerDown` says what to do."
             {{- with $.Values.monitoring.runbookUrl }}
             runbook_url: {{ printf "%s#backupworkerdown" . | quote }}

@@ -135,7 +135,7 @@ async fn permitted(engine: &Arc<Engine>, login: &Established, is_trusted: bool) 
     for (volume, export) in exported(&catalogue, target) {
         let reason: &str = match (export.admits(initiator), export.chap.is_some() || is_trusted) {
             (false, _) => "the export does not name it",
-            (_, false) => "the export has no CHAP secret, so only an engine's own machine may",
+            (_, false) => "the export has no CHAP secret, so only loopback addresses may",
             _ => {
                 exports.push(export.clone());
                 continue;
