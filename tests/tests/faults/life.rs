@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
+use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, TIMEOUT};
 
@@ -207,25 +208,58 @@ fn disks_that_were_replaced_or_removed_are_not_missed() -> Result<()> {
     })
 }
 
+fn format(cluster: &Cluster, path: &Path) -> Result<String> {
+    wait::until("it is closed", TIMEOUT, || {
+        cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
+    })
+}
+
 #[test]
-fn a_disk_that_was_formatted_in_place_is_not_missed() -> Result<()> {
-    with_fresh(&options(3, Some(600)), |cluster| {
-        let path: PathBuf = cluster.dir().join("a.disk");
-        let format = |cluster: &Cluster| {
-            wait::until("it is closed", TIMEOUT, || {
-                cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
-            })
-        };
+fn disks_that_were_formatted_in_place_are_not_missed() -> Result<()> {
+    with_fresh(&options(3, Some(3)), |cluster| {
+        let [configured, added]: [PathBuf; 2] = ["a.disk", "second.disk"].map(|name| cluster.dir().join(name));
+        let (first, second): (String, String) =
+            (format!("a:{}", configured.display()), add(cluster, &added, "default")?);
         // The configured disk becomes an added one, too.
-        add(cluster, &cluster.dir().join("second.disk"), "default")?;
         wait::until("it is removed", TIMEOUT, || {
-            cairn(cluster, &format!("disk remove a:{}", path.display()))
+            cairn(cluster, &format!("disk remove {first}"))
         })?;
-        format(cluster)?;
-        cairn(cluster, &format!("disk add a:{}", path.display()))?;
+        format(cluster, &configured)?;
+        cairn(cluster, &format!("disk add {first}"))?;
         cluster.engines[0].kill()?;
-        format(cluster)?;
+        format(cluster, &configured)?;
+        format(cluster, &added)?;
         cluster.engines[0].start()?;
+        wait::until("it is added", TIMEOUT, || cairn(cluster, &format!("disk add {second}")))?;
+        wait::until("only the new disk is remembered", TIMEOUT, || {
+            let text: String = std::fs::read_to_string(cluster.engines[0].config.data_dir.join("disks.toml"))?;
+            ensure!(text.matches("[[disk]]").count() == 1, "{text}");
+            Ok(())
+        })?;
         until_said(cluster, "status", |said| said.contains("All is well"))
+    })
+}
+
+#[test]
+fn a_lost_disk_is_still_reported_when_another_gets_its_device_name() -> Result<()> {
+    with_fresh(&options(3, Some(3)), |cluster| {
+        let [survivor, lost]: [PathBuf; 2] = ["a.disk", "second.disk"].map(|name| cluster.dir().join(name));
+        add(cluster, &lost, "default")?;
+        cluster.engines[0].kill()?;
+        std::fs::rename(&survivor, &lost)?;
+        std::os::unix::fs::symlink(&lost, &survivor)?;
+        cluster.engines[0].start()?;
+        wait::until("it is lost", TIMEOUT, || {
+            let listed: Value = cluster.json(&["disk", "list"])?;
+            let mut disks = listed["disks"].as_array().into_iter().flatten();
+            ensure!(
+                disks.any(|disk| disk["path"].as_str() == lost.to_str() && !disk["given_up"].is_null()),
+                "{listed}"
+            );
+            Ok(())
+        })?;
+        // Time to forget it, which must not happen.
+        scene::run_for(3);
+        until_said(cluster, "status", |said| said.contains("DiskFailed"))
     })
 }

@@ -3,7 +3,7 @@
 //! A removed disk is closed, so that it can be unplugged or formatted while the engine runs. Its thread may also serve
 //! clients of volumes on other disks, so closing waits until they have disconnected; new clients get another thread. An
 //! engine's last disk stays open, since the engine needs one to serve at all. A replaced disk is forgotten only once it
-//! is found missing. So is a lost one whose replicas are rebuilt, if another disk was configured or added at its path.
+//! is found missing. So is a lost one whose replicas are rebuilt, if another disk was configured or added under its path.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use cairn_api::ids::DiskId;
 use cairn_catalogue::Catalogue;
 
 use super::watch::Task;
-use crate::disks::DiskSet;
-use crate::disks::{DiskView, memory};
+use crate::disks::memory::{self, Added};
+use crate::disks::{DiskSet, DiskView};
 use crate::peers::convert;
 use crate::state::Engine;
 
@@ -28,13 +28,14 @@ impl Task for DiskEnds {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
-        for slot in engine.disks.views().iter().filter(|slot| slot.is_first()) {
-            if let Some(disk) = slot
-                .id()
+        let slots: Vec<DiskView> = engine.disks.views();
+        let done = slots.iter().filter(|slot| slot.is_first()).filter_map(|slot| {
+            slot.id()
                 .or(slot.expected)
-                .filter(|disk| is_done_with(&engine.disks, &view, slot, *disk) || is_superseded(engine, &view, slot))
-                && let Err(error) = release(engine, disk).await
-            {
+                .filter(|disk| is_done_with(&engine.disks, &view, slot, *disk))
+        });
+        for disk in Vec::from_iter(done.chain(superseded(engine, &view, &slots))) {
+            if let Err(error) = release(engine, disk).await {
                 tracing::warn!(%disk, %error, "a disk that was removed cannot be forgotten yet");
             }
         }
@@ -59,28 +60,33 @@ fn is_done_with(disks: &DiskSet, view: &Catalogue, slot: &DiskView, disk: DiskId
         && others.iter().any(|slot| slot.serving().is_some())
 }
 
-/// Whether this is a lost, missing disk whose place was given to another one, as when it was formatted. A disk that merely got its
-/// name from the kernel does not count, since the loss would then no longer be reported.
-fn is_superseded(engine: &Engine, view: &Catalogue, slot: &DiskView) -> bool {
-    let is_rebuilt = |disk: &DiskId| {
-        convert::regions_of(view, *disk)
+/// The added disks that are lost, rebuilt and absent, and whose path was given to one that serves, as after a format.
+///
+/// Paths are compared as they were given. A disk that only has the same device name after a reboot has replaced nothing, and the loss
+/// must still be reported.
+fn superseded(engine: &Engine, view: &Catalogue, slots: &[DiskView]) -> Vec<DiskId> {
+    if view.replacements.values().all(|known| known.old_node != engine.node()) {
+        return Vec::new();
+    }
+    let added: Vec<Added> = tokio::task::block_in_place(|| memory::load(&engine.config.data_dir)).unwrap_or_default();
+    let has_successor = |old: &Added| {
+        let serving = slots
+            .iter()
+            .filter(|slot| slot.config.path == old.path)
+            .filter_map(DiskView::serving);
+        let is_configured: bool = engine.config.disks.iter().any(|own| own.path == old.path);
+        serving
+            .map(|(disk, _)| disk)
+            .any(|disk| is_configured || added.iter().any(|new| new.id == disk && new.path == old.path))
+    };
+    let is_over = |old: &&Added| {
+        convert::regions_of(view, old.id)
             .iter()
             .all(|region| view.is_removed(*region))
+            && !slots.iter().any(|slot| slot.is_of(old.id))
+            && has_successor(old)
     };
-    let Some(disk) = slot.expected.filter(|disk| view.is_removed(*disk)).filter(is_rebuilt) else {
-        return false;
-    };
-    let serving: Vec<DiskView> = Vec::from_iter(engine.disks.views().into_iter().filter(|own| own.serving().is_some()));
-    tokio::task::block_in_place(|| {
-        let Ok(place) = slot.config.path.canonicalize() else {
-            return false;
-        };
-        let is_there = |path: &PathBuf| path.canonicalize().is_ok_and(|own| own == place);
-        let added: Vec<memory::Added> = memory::load(&engine.config.data_dir).unwrap_or_default();
-        let others = added.iter().filter(|other| other.id != disk).map(|other| &other.path);
-        let configured = engine.config.disks.iter().map(|other| &other.path);
-        others.chain(configured).any(is_there) && serving.iter().any(|own| is_there(&own.config.path))
-    })
+    added.iter().filter(is_over).map(|old| old.id).collect()
 }
 
 async fn release(engine: &Engine, disk: DiskId) -> std::io::Result<()> {
