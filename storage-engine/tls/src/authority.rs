@@ -190,6 +190,11 @@ impl Authority {
         &self.certificate
     }
 
+    /// The certificate of its key, without the rest of the bundle.
+    pub(crate) fn own(&self) -> &CertificateDer<'static> {
+        &self.own
+    }
+
     /// A new key and a certificate that names `identity` for so many days.
     ///
     /// # Errors

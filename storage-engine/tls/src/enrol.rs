@@ -188,8 +188,6 @@ impl Issuer {
     /// If the authority cannot be used, or too many tokens wait.
     pub fn token(&self, identity: Identity, address: &str, valid: Duration) -> io::Result<JoinToken> {
         let authority = self.load().map_err(io::Error::other)?;
-        let certificate =
-            CertificateDer::from_pem_slice(authority.certificate().as_bytes()).map_err(io::Error::other)?;
         let mut secret = [0; SECRET_BYTES];
         let filled = SystemRandom::new().fill(&mut secret);
         filled.map_err(|_| io::Error::other("cannot get random numbers from the system"))?;
@@ -202,7 +200,7 @@ impl Issuer {
         waiting.insert(hash(&secret), Waiting { identity, until });
         Ok(JoinToken {
             address: address.to_owned(),
-            authority: hash(&certificate),
+            authority: hash(authority.own()),
             secret,
         })
     }
@@ -211,11 +209,9 @@ impl Issuer {
     pub(crate) fn server(&self, engine: &Identity) -> io::Result<Arc<ServerConfig>> {
         let authority = self.load().map_err(io::Error::other)?;
         let issued = authority.issue(engine, 1).map_err(io::Error::other)?;
-        let chain = [&issued.certificate, authority.certificate()]
-            .into_iter()
-            .map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(io::Error::other)?;
+        let own: CertificateDer<'static> =
+            CertificateDer::from_pem_slice(issued.certificate.as_bytes()).map_err(io::Error::other)?;
+        let chain: Vec<CertificateDer<'static>> = vec![own, authority.own().clone()];
         let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).map_err(io::Error::other)?;
         let mut config = ServerConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])

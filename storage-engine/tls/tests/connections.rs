@@ -260,3 +260,19 @@ async fn a_token_s_secret_is_told_to_nobody_but_its_authority() {
         assert!(text.parse::<JoinToken>().is_err(), "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_token_works_while_the_authority_is_rotated() {
+    let (files, (old, _), (new, key)) = (
+        Certificates::new(),
+        Authority::create("prod").unwrap(),
+        Authority::create("prod").unwrap(),
+    );
+    let both: String = [old.certificate(), new.certificate()].concat();
+    let (issuer, address): (Arc<Issuer>, String) =
+        issuing(&files, &Authority::from_pem(&both, &key).unwrap(), &key).await;
+    let token: JoinToken = issuer.token(ALICE.parse().unwrap(), &address, MINUTE).unwrap();
+    let enrolled: Enrolled = token.redeem(None, MINUTE).await.unwrap();
+    assert!(new.has_issued(enrolled.certificate.as_bytes()));
+    assert_eq!(enrolled.authority, both);
+}
