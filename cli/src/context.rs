@@ -27,10 +27,7 @@ impl Context {
     pub(crate) fn new(global: &GlobalArgs) -> Result<Self, CliError> {
         let contexts = Contexts::of_user()?;
         let named = global.engines_named();
-        let context = match &global.context {
-            None if !named.is_empty() => contexts.with_engine(&named),
-            name => contexts.choose(name.as_deref())?,
-        };
+        let context = contexts.in_use(global.context.as_deref(), &named)?;
         let credentials = context
             .map(|context| contexts::credentials(&context.identity))
             .transpose()?;

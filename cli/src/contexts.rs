@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use cairn_tls::{Credentials, Paths, pem};
 use serde::{Deserialize, Serialize};
 
+use crate::args::GlobalArgs;
 use crate::error::{CliError, Kind};
+use crate::output::remark;
 
 /// One cluster.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -65,6 +67,20 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), CliError> {
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display()), ""))
 }
 
+/// Adds the engines that have joined a cluster to its context, so that commands still work when the first ones are down.
+pub(crate) fn remember(global: &GlobalArgs, engines: &[String]) {
+    let update = || -> Result<(), CliError> {
+        let mut known: Contexts = Contexts::of_user()?;
+        if known.learn(global.context.as_deref(), &global.engines_named(), engines)? {
+            known.save(&path()?)?;
+        }
+        Ok(())
+    };
+    if let Err(error) = update() {
+        remark(&format!("warning: the context does not have the new engines: {error}"));
+    }
+}
+
 impl Contexts {
     /// Those of this user. Whoever has no folder of his own has none.
     pub(crate) fn of_user() -> Result<Self, CliError> {
@@ -98,16 +114,23 @@ impl Contexts {
         contexts.find(|context| context.engines.iter().any(|engine| engines.contains(engine)))
     }
 
-    /// Adds the others of these engines to each context that has one of them. Says whether that has changed any.
-    pub(crate) fn learn(&mut self, engines: &[String]) -> bool {
-        let before: Self = self.clone();
-        for context in self.contexts.values_mut() {
-            let new: Vec<String> = Vec::from_iter(engines.iter().filter(|one| !context.engines.contains(one)).cloned());
-            if new.len() < engines.len() {
-                context.engines.extend(new);
-            }
+    /// The one that is named, else the one that has one of the named engines, else the current one.
+    pub(crate) fn in_use(&self, name: Option<&str>, engines: &[String]) -> Result<Option<&ContextRecord>, CliError> {
+        match name {
+            None if !engines.is_empty() => Ok(self.with_engine(engines)),
+            name => self.choose(name),
         }
-        *self != before
+    }
+
+    /// Adds engines to the context that is [in use](Self::in_use). Says whether it lacked any.
+    fn learn(&mut self, name: Option<&str>, named: &[String], engines: &[String]) -> Result<bool, CliError> {
+        let used: Option<ContextRecord> = self.in_use(name, named)?.cloned();
+        let Some(context) = self.contexts.values_mut().find(|own| Some(&**own) == used.as_ref()) else {
+            return Ok(false);
+        };
+        let new: Vec<String> = Vec::from_iter(engines.iter().filter(|one| !context.engines.contains(one)).cloned());
+        context.engines.extend_from_slice(&new);
+        Ok(!new.is_empty())
     }
 
     /// The one that is named, or the current one, if there is any.
@@ -138,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_context_of_a_new_cluster_learns_its_engines() {
+    fn only_the_context_in_use_learns_new_engines() {
         let record = |engine: &str| ContextRecord {
             engines: vec![engine.to_owned()],
             identity: PathBuf::new(),
@@ -148,9 +171,13 @@ mod tests {
             contexts: BTreeMap::from([("prod".to_owned(), record("b")), ("test".to_owned(), record("x"))]),
         };
         let members: [String; 3] = ["a", "b", "c"].map(str::to_owned);
-        assert!(known.learn(&members) && !known.learn(&members));
+        let mut learn = |name: Option<&str>| known.learn(name, &members, &members).unwrap();
+        assert!(learn(None) && !learn(None));
         assert_eq!(known.contexts["prod"].engines, ["b", "a", "c"]);
         assert_eq!(known.contexts["test"].engines, ["x"]);
+        assert!(known.learn(Some("test"), &members, &["y".to_owned()]).unwrap());
+        assert_eq!(known.contexts["prod"].engines, ["b", "a", "c"]);
+        assert_eq!(known.contexts["test"].engines, ["x", "y"]);
     }
 
     #[test]

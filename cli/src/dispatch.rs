@@ -113,7 +113,7 @@ fn run_copy(global: &GlobalArgs, args: &CopyArgs) -> Result<(), CliError> {
 async fn run_cluster(context: &Context, global: &GlobalArgs, command: &ClusterCommand) -> Result<(), CliError> {
     match command {
         ClusterCommand::Init(args) => cluster::init(context, global, args).await,
-        ClusterCommand::Add(args) => add::add(context, args).await,
+        ClusterCommand::Add(args) => add::add(context, global, args).await,
         ClusterCommand::Remove(args) => cluster::remove(context, args).await,
         ClusterCommand::Rebuilds(args) => cluster::rebuilds(context, args).await,
         ClusterCommand::Salvage(args) => salvage::cluster(context, args).await,

@@ -2,19 +2,21 @@
 
 use cairn_client::joining;
 
-use crate::args::AddArgs;
+use crate::args::{AddArgs, GlobalArgs};
 use crate::context::Context;
+use crate::contexts;
 use crate::error::CliError;
 use crate::views::{AddedView, ClusterView};
 
 /// `cairn cluster add`.
-pub(crate) async fn add(context: &Context, args: &AddArgs) -> Result<(), CliError> {
+pub(crate) async fn add(context: &Context, global: &GlobalArgs, args: &AddArgs) -> Result<(), CliError> {
     let cluster = context.cluster().await?;
     let mut added = Vec::with_capacity(args.newcomers.len());
     for address in &args.newcomers {
         added.push(joining::tell(&context.engines, &cluster, address, &[]).await?);
     }
     let cluster = joining::wait(&context.engines, &added).await?;
+    contexts::remember(global, &args.newcomers);
     context.output.show(&AddedView {
         added: added.into_iter().map(|node| node.name).collect(),
         cluster: ClusterView::new(&cluster),

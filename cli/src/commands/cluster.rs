@@ -8,10 +8,9 @@ use tonic::Response;
 use super::init;
 use crate::args::{GlobalArgs, InitArgs, RebuildsArgs, RemoveArgs};
 use crate::context::Context;
-use crate::contexts::{self, Contexts};
+use crate::contexts;
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
-use crate::output::remark;
 use crate::views::{ClusterStatusView, ClusterView, FindingView, RebuildsView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
@@ -96,14 +95,6 @@ pub(crate) async fn init(context: &Context, global: &GlobalArgs, args: &InitArgs
         ));
     }
     let made = init::init(&context.engines, args.name.as_deref()).await?;
-    // A login before the cluster existed knows one engine, and would be of no use once that is down.
-    let mut known: Contexts = Contexts::of_user()?;
-    if known.learn(&global.engines_named())
-        && let Err(error) = contexts::path().and_then(|path| known.save(&path))
-    {
-        remark(&format!(
-            "warning: the context does not have the other engines: {error}"
-        ));
-    }
+    contexts::remember(global, &global.engines_named());
     context.output.show(&made)
 }
