@@ -56,14 +56,19 @@ impl Expiry {
     }
 }
 
-/// How many of a volume's snapshots the bin may hold.
-pub fn snapshots_max(catalogue: &Catalogue, group: GroupId) -> usize {
+/// Whether the bin could hold one of a volume's snapshots that is not in it yet.
+pub fn takes_snapshot(catalogue: &Catalogue, group: GroupId) -> bool {
+    snapshots_max(catalogue, group, 1) > 0
+}
+
+/// How many of a volume's snapshots the bin may hold, once `leaving` of the others are gone.
+fn snapshots_max(catalogue: &Catalogue, group: GroupId, leaving: usize) -> usize {
     // Those that are being deleted do not count: otherwise each purge would cause the next.
     let stays = |own: &&SnapshotRecord| own.binned.is_none() && own.phase != SnapshotPhase::Deleting;
     let others: usize = catalogue.snapshots_of(group).filter(stays).count();
     match catalogue.volumes.get(&group) {
         Some(volume) if volume.hidden => SNAPSHOTS_MAX,
-        _ => (SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX)
+        _ => (SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX + leaving)
             .saturating_sub(others)
             .min(SNAPSHOTS_EACH_MAX),
     }
@@ -80,7 +85,7 @@ fn overflow(catalogue: &Catalogue) -> impl Iterator<Item = (Binned, Item)> {
     let oldest = snapshots.into_iter().rev().filter(move |(_, item)| {
         let left: &mut usize = places
             .entry(item.group)
-            .or_insert_with(|| snapshots_max(catalogue, item.group));
+            .or_insert_with(|| snapshots_max(catalogue, item.group, 0));
         std::mem::replace(left, left.saturating_sub(1)) == 0
     });
     oldest.chain(evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess))

@@ -7,7 +7,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict};
+use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict, takes_snapshot};
 use crate::commands::deletion::is_needed;
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
 use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
@@ -141,6 +141,19 @@ fn a_purged_snapshot_that_is_not_gone_yet_pushes_no_other_out() {
     };
     run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item, 0))).unwrap();
     assert_eq!(due(&catalogue), []);
+}
+
+#[test]
+fn a_snapshot_that_is_deleted_does_not_take_its_own_place_in_the_bin() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
+    for count in 1..=SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX + 1 {
+        add_snapshot(&mut catalogue, group, &format!("s{count}"));
+        assert_eq!(
+            takes_snapshot(&catalogue, group),
+            count <= SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX
+        );
+    }
 }
 
 /// A bin with one volume for each of these tenants, deleted in this order.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::reserved::Owner;
 use cairn_api::state::Access;
-use cairn_catalogue::bin::snapshots_max;
+use cairn_catalogue::bin::takes_snapshot;
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{
     Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, UndoCommand,
@@ -170,7 +170,7 @@ pub(super) async fn delete(
         )));
     }
     let binned: Option<Binned> =
-        bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
+        bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now && takes_snapshot(&catalogue, group));
     // A member of a copy needs its last complete round when it is undeleted, and that need not be its newest.
     let binned: Option<Binned> = volume.binned.filter(|_| record.owner() == Owner::Round).or(binned);
     let command: Command = match binned {
