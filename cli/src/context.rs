@@ -8,7 +8,7 @@ use tonic::Response;
 use crate::args::GlobalArgs;
 use crate::contexts::{self, Contexts};
 use crate::error::{CliError, Kind};
-use crate::output::Output;
+use crate::output::{Output, remark};
 use crate::progress;
 use crate::views::{ClaimNames, NodeNames, claim_of};
 
@@ -20,6 +20,20 @@ pub(crate) struct Context {
     pub(crate) output: Output,
     /// The namespace whose claims are meant.
     pub(crate) claims_in: Option<String>,
+}
+
+/// Adds the engines that have joined a cluster to its context, so that commands still work when the first ones are down.
+pub(crate) fn remember_engines(global: &GlobalArgs, engines: &[String]) {
+    let update = || -> Result<(), CliError> {
+        let mut known: Contexts = Contexts::of_user()?;
+        if known.learn(global.context.as_deref(), &global.engines_named(), engines)? {
+            known.save(&contexts::path()?)?;
+        }
+        Ok(())
+    };
+    if let Err(error) = update() {
+        remark(&format!("warning: the context does not have the new engines: {error}"));
+    }
 }
 
 impl Context {

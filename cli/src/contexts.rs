@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use cairn_tls::{Credentials, Paths, pem};
 use serde::{Deserialize, Serialize};
 
-use crate::args::GlobalArgs;
 use crate::error::{CliError, Kind};
-use crate::output::remark;
 
 /// One cluster.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -67,20 +65,6 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), CliError> {
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display()), ""))
 }
 
-/// Adds the engines that have joined a cluster to its context, so that commands still work when the first ones are down.
-pub(crate) fn remember(global: &GlobalArgs, engines: &[String]) {
-    let update = || -> Result<(), CliError> {
-        let mut known: Contexts = Contexts::of_user()?;
-        if known.learn(global.context.as_deref(), &global.engines_named(), engines)? {
-            known.save(&path()?)?;
-        }
-        Ok(())
-    };
-    if let Err(error) = update() {
-        remark(&format!("warning: the context does not have the new engines: {error}"));
-    }
-}
-
 impl Contexts {
     /// Those of this user. Whoever has no folder of his own has none.
     pub(crate) fn of_user() -> Result<Self, CliError> {
@@ -123,7 +107,7 @@ impl Contexts {
     }
 
     /// Adds engines to the context that is [in use](Self::in_use). Says whether it lacked any.
-    fn learn(&mut self, name: Option<&str>, named: &[String], engines: &[String]) -> Result<bool, CliError> {
+    pub(crate) fn learn(&mut self, name: Option<&str>, named: &[String], engines: &[String]) -> Result<bool, CliError> {
         let used: Option<ContextRecord> = self.in_use(name, named)?.cloned();
         let Some(context) = self.contexts.values_mut().find(|own| Some(&**own) == used.as_ref()) else {
             return Ok(false);

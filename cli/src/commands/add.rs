@@ -3,8 +3,7 @@
 use cairn_client::joining;
 
 use crate::args::{AddArgs, GlobalArgs};
-use crate::context::Context;
-use crate::contexts;
+use crate::context::{Context, remember_engines};
 use crate::error::CliError;
 use crate::views::{AddedView, ClusterView};
 
@@ -16,7 +15,7 @@ pub(crate) async fn add(context: &Context, global: &GlobalArgs, args: &AddArgs) 
         added.push(joining::tell(&context.engines, &cluster, address, &[]).await?);
     }
     let cluster = joining::wait(&context.engines, &added).await?;
-    contexts::remember(global, &args.newcomers);
+    remember_engines(global, &args.newcomers);
     context.output.show(&AddedView {
         added: added.into_iter().map(|node| node.name).collect(),
         cluster: ClusterView::new(&cluster),

@@ -7,8 +7,7 @@ use tonic::Response;
 
 use super::init;
 use crate::args::{GlobalArgs, InitArgs, RebuildsArgs, RemoveArgs};
-use crate::context::Context;
-use crate::contexts;
+use crate::context::{Context, remember_engines};
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
 use crate::views::{ClusterStatusView, ClusterView, FindingView, RebuildsView, RemovedView, ReplacementView};
@@ -95,6 +94,6 @@ pub(crate) async fn init(context: &Context, global: &GlobalArgs, args: &InitArgs
         ));
     }
     let made = init::init(&context.engines, args.name.as_deref()).await?;
-    contexts::remember(global, &global.engines_named());
+    remember_engines(global, &global.engines_named());
     context.output.show(&made)
 }
