@@ -252,8 +252,10 @@ fn a_lost_disk_is_still_reported_when_another_gets_its_device_name() -> Result<(
         wait::until("it is lost", TIMEOUT, || {
             let listed: Value = cluster.json(&["disk", "list"])?;
             let mut disks = listed["disks"].as_array().into_iter().flatten();
+            // Its record, and so its id, goes when its node next registers.
+            let is_lost = |disk: &Value| !disk["given_up"].is_null() || disk["disk_id"] == "";
             ensure!(
-                disks.any(|disk| disk["path"].as_str() == lost.to_str() && !disk["given_up"].is_null()),
+                disks.any(|disk| disk["path"].as_str() == lost.to_str() && is_lost(disk)),
                 "{listed}"
             );
             Ok(())
