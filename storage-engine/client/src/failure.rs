@@ -101,7 +101,7 @@ impl Failure {
         };
         let remedy = match status.code() {
             Code::Unauthenticated => {
-                "log in: `cairn login NAME --token TOKEN`; `cairn authority token ROLE/NAME` on an engine's machine makes one"
+                "run this as root on the engine's machine, or log in: `cairn login NAME --token TOKEN`; `cairn authority token ROLE/NAME` on an engine's machine makes one"
             }
             code if is_unsupported(code) => "the engine is older than this command: upgrade it",
             Code::Internal | Code::Unknown | Code::DataLoss => "the engine's log says more",

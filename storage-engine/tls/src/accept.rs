@@ -62,7 +62,7 @@ impl PlainFrom {
 
     /// Whether whoever is at this address may who has connected to that one. From one of this machine's addresses to the same one: the kernel lets
     /// nothing in that only says so.
-    fn takes_at(self, address: SocketAddr, own: SocketAddr) -> bool {
+    pub fn takes_at(self, address: SocketAddr, own: SocketAddr) -> bool {
         self.takes(address) || self == Self::ThisMachine && address.ip() == own.ip()
     }
 }

@@ -12,7 +12,7 @@ use crate::binaries::caches;
 use crate::command::{Tool, system};
 
 /// Modules that the guest loads, with what they depend on.
-const MODULES: [&str; 5] = ["virtio_pci", "virtio_net", "loop", "nbd", "xfs"];
+const MODULES: [&str; 6] = ["virtio_pci", "virtio_net", "loop", "nbd", "xfs", "tcp_diag"];
 
 /// Which of Debian's kernels a guest has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

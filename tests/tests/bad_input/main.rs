@@ -8,6 +8,7 @@ mod disks;
 mod enrol;
 mod export;
 mod full;
+mod local_users;
 mod peers;
 mod settings;
 mod strangers;

@@ -1,12 +1,13 @@
 //! Authentication and role-based access control (RBAC) for the control API.
 //!
 //! A caller with a certificate has the identity in it, and may make the calls that its role needs ([`calls`]). A caller without one is
-//! anonymous and not restricted. That is meant for local processes (the Unix socket has file permissions, loopback TCP has none) and for
-//! trusted networks.
+//! anonymous and not restricted. That is whoever may open the Unix socket, root and the engine's own user over TCP ([`local`]), and
+//! everybody in a network that is declared trusted.
 
 pub(crate) mod calls;
 mod gate;
 mod links;
+mod local;
 mod quota;
 
 use cairn_api::agent;
@@ -19,6 +20,7 @@ use tonic::transport::server::UdsConnectInfo;
 
 pub(crate) use gate::Gate;
 pub(crate) use links::links_to;
+pub(crate) use local::plain_from;
 
 /// Who asks.
 #[derive(Clone, Debug)]

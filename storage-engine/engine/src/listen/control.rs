@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::RateLimit;
 use super::greetings::Greetings;
+use crate::access::plain_from;
 use crate::config::Listener;
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
@@ -58,6 +59,7 @@ async fn serve(
         let (credentials, issuer, sender) = (credentials.clone(), issuer.clone(), sender.clone());
         let (connections, limit) = (Arc::clone(&connections), Arc::clone(&limit));
         greetings.begin(async move {
+            let plain: PlainFrom = plain_from(plain, &stream);
             let greeting = accept(stream, credentials.as_deref(), plain, issuer.as_deref());
             let greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting);
             let accepted = greeting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));

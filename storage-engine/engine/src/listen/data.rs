@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::RateLimit;
 use super::greetings::Greetings;
+use crate::access::plain_from;
 use crate::config::Listener;
 use crate::disks::DiskThread;
 use crate::meta::group::Meta;
@@ -133,7 +134,7 @@ async fn in_time<T>(step: impl Future<Output = Result<T, Refused>>) -> Result<T,
 
 /// Finds out who dials, and what he wants. A stranger gets no answer: only a well-formed greeting is worth a refusal.
 async fn hear(engine: &Engine, stream: TcpStream) -> Result<(Accepted, Hello), Refused> {
-    let plain = engine.config.plain(Listener::Data);
+    let plain = plain_from(engine.config.plain(Listener::Data), &stream);
     let accepted = accept_link(stream, engine.credentials.as_deref(), plain).await;
     let mut link = accepted.map_err(Refused::Stranger)?;
     if let Some(identity) = link.peer().identity.as_ref().filter(|who| who.role != Role::Engine) {

@@ -1,0 +1,61 @@
+//! Of an engine's own machine, only root and the engine's user get in without a certificate.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::{Result, ensure};
+use cairn_tests::config::Credentials;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool};
+
+fn refuses_other_users(has_certificate: bool) -> Result<()> {
+    let options = ClusterOptions {
+        engines: 1,
+        disk_bytes: 256 << 20,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    if has_certificate {
+        let (authority, folder) = (cluster.dir().join("authority"), cluster.dir().join("tls"));
+        cluster.make_authority(&authority, "prod")?;
+        let engine = format!("engine/{}", cluster.engines[0].config.name);
+        cluster.issue(&engine, &authority, &folder)?;
+        cluster.engines[0].config.credentials = Some(Credentials {
+            folder,
+            required: false,
+        });
+    }
+    cluster.found(options.disk_bytes)?;
+    let create = ["volume", "create", "data", "--size", "4MiB", "--replicas", "1"];
+    cluster.cairn().args(create).ok()?;
+
+    // The build's own folder may be closed to other users.
+    let home = tempfile::tempdir()?;
+    fs::set_permissions(&home, fs::Permissions::from_mode(0o755))?;
+    let program = home.path().join("cairn");
+    fs::copy(&cluster.binaries().cli, &program)?;
+    for words in ["volume delete data --force --now", "authority token administrator/x"] {
+        let ran = Tool::new("setpriv")
+            .args(["--reuid", "65534", "--regid", "65534", "--clear-groups"])
+            .arg(&program)
+            .env("CAIRN_CONFIG", home.path().join("config.toml"))
+            .args(["--engine", &cluster.engines[0].control_address()])
+            .args(words.split(' '))
+            .run()?;
+        ensure!(
+            ran.code != Some(0) && ran.text().contains("asks for a certificate"),
+            "{words}: {}",
+            ran.text()
+        );
+    }
+    cluster.volume("data").map(drop)
+}
+
+#[test]
+fn another_local_user_needs_a_certificate() -> Result<()> {
+    refuses_other_users(true)
+}
+
+#[test]
+fn an_engine_without_a_certificate_refuses_other_local_users() -> Result<()> {
+    refuses_other_users(false)
+}
