@@ -153,10 +153,15 @@ impl Claim {
 pub(crate) async fn as_reader(engines: &Engines, volume: &str) -> Result<Attachment, Status> {
     let there = engines.volume(volume).await?;
     Ok(Attachment {
-        export: format!("{volume},access=read"),
+        export: reader_export(volume),
         generation: READER,
         size_bytes: there.size_bytes,
     })
+}
+
+/// The NBD export through which the volume is only read.
+pub(crate) fn reader_export(volume: &str) -> String {
+    format!("{volume},access=read")
 }
 
 /// Takes the volume from `node`, or from whoever has it if that is empty, alive or not. Nothing that it writes from then on lands.

@@ -16,9 +16,11 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client::nbd_status;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::attach::{self, Claim, next_generation};
@@ -43,6 +45,8 @@ const START_TIME_MAX: Duration = Duration::from_secs(25);
 const END_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a device may stay open before its removal is refused. udev opens it briefly after each writer.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long the engine may take to say whether a volume is empty. The kubelet asks again.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(60);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(20);
 /// What a keeper says, in the volume's folder.
@@ -225,6 +229,21 @@ impl Devices {
     pub(crate) async fn serving(&self, volume: &str) -> Option<PathBuf> {
         let status: keeper::Status = self.status(volume).await.ok()??;
         (status.state == State::Serving && self.unfinished(volume).is_none()).then(|| status.device.into())
+    }
+
+    /// The offset of the volume's first data, if it has any.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` while its leader does not say.
+    pub(crate) async fn first_data(&self, volume: &str) -> Result<Option<u64>, Status> {
+        let ask = async {
+            let mut stream: UnixStream = UnixStream::connect(&self.nbd_socket).await?;
+            nbd_status::first_data(&mut stream, &attach::reader_export(volume)).await
+        };
+        let answer: io::Result<Option<u64>> = timeout(STATUS_TIME_MAX, ask)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        answer.map_err(|error| Status::unavailable(format!("cannot tell whether volume {volume} is empty: {error}")))
     }
 
     /// The state of the keeper's connection, if it answers.

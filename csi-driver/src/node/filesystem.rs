@@ -1,23 +1,29 @@
-//! Filesystems on volumes: formats blank devices, and checks, mounts and expands filesystems.
+//! Filesystems on volumes: formats new volumes, and checks, mounts and expands filesystems.
+//!
+//! A volume is new if the engine has no data of it, or if it has the [marks](mkfs_marks) of an unfinished `mkfs`. That `blkid` recognises
+//! nothing proves nothing: the volume may hold raw data, or a filesystem whose superblock can be repaired.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write as _};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
 
+use super::mkfs_marks;
 use super::options::mount_with;
 use crate::btrfs;
 use crate::capability::Filesystem;
 use crate::crash;
+use crate::device::Devices;
 use crate::programs::{output, run, said};
 
 /// What is on a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Content {
-    Nothing,
-    /// What `mkfs` has begun and not finished.
+    /// No signature. There may be data.
+    Unrecognised,
+    /// What this driver's `mkfs` has begun and not finished.
     Unfinished,
     /// By `blkid`'s name.
     Known(String),
@@ -33,11 +39,12 @@ pub(crate) struct MountOptions<'a> {
     pub(crate) flags: &'a [String],
 }
 
-/// Mounts the device's filesystem at `path`, and makes one first if there is nothing at all on the device.
+/// Mounts the device's filesystem at `path`, and makes one first if the volume is new.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` if something else is there, which is named, or if the filesystem is damaged.
 pub(crate) async fn mount(
+    devices: &Devices,
     device: &Path,
     path: &Path,
     wanted: Filesystem,
@@ -45,21 +52,33 @@ pub(crate) async fn mount(
     is_read_only: bool,
 ) -> Result<(), Status> {
     let device: &str = &device.to_string_lossy();
-    match probe(device).await? {
-        Content::Nothing | Content::Unfinished if is_read_only => {
+    let content: Content = probe(device).await?;
+    if content == Content::Unrecognised
+        && let Some(offset) = devices.first_data(options.volume).await?
+    {
+        return Err(Status::failed_precondition(format!(
+            "the volume has data (from byte {offset} on), but no filesystem that can be recognised: nothing was changed. \
+             If it had one, see \"Repair a filesystem\" in the manual. Raw data needs `volumeMode: Block`"
+        )));
+    }
+    match content {
+        Content::Unrecognised | Content::Unfinished if is_read_only => {
             return Err(Status::failed_precondition(
                 "the volume is empty, and to be mounted read-only",
             ));
         }
-        found @ (Content::Nothing | Content::Unfinished) => {
-            if found == Content::Unfinished {
-                tracing::info!(device, "recreating a filesystem whose creation was interrupted");
-                clear(device).await?;
-            }
+        Content::Unrecognised | Content::Unfinished => {
+            on_device(device, mkfs_marks::set).await?;
+            crash::point("marked");
             make(device, wanted, options.mkfs).await?;
             crash::point("formatted");
+            on_device(device, mkfs_marks::remove).await?;
         }
-        Content::Known(there) if there == wanted.name() => check(device, wanted, is_read_only).await?,
+        Content::Known(there) if there == wanted.name() && is_read_only => {}
+        Content::Known(there) if there == wanted.name() => {
+            on_device(device, mkfs_marks::remove).await?;
+            check(device, wanted).await?;
+        }
         Content::Known(there) => {
             let name = wanted.name();
             return Err(Status::failed_precondition(format!(
@@ -146,18 +165,19 @@ fn filesystem_bytes(begin: &[u8; 2048]) -> Option<u64> {
 
 /// Looks for signatures of filesystems, partitions and whatever else `blkid` knows. What cannot be read is not empty.
 async fn probe(device: &str) -> Result<Content, Status> {
-    let path = device.to_owned();
-    let read = tokio::task::spawn_blocking(move || read_ends(Path::new(&path))).await;
-    let read = read.unwrap_or_else(|error| Err(io::Error::other(error)));
-    let begin = read.map_err(|error| Status::internal(format!("{device} cannot be read: {error}")))?;
-    if is_unfinished(&begin) {
+    let begin: Vec<u8> = on_device(device, read_ends)
+        .await
+        .map_err(|error| Status::internal(format!("the device cannot be read: {}", error.message())))?;
+    let is_marked: bool = on_device(device, mkfs_marks::are_on).await?;
+    if is_marked && is_unfinished(&begin) {
         return Ok(Content::Unfinished);
     }
     let ran = output("blkid", &["--probe", "--output", "export", device]).await?;
     let text = String::from_utf8_lossy(&ran.stdout);
     match ran.status.code() {
         // Nothing was found, and no error either.
-        Some(2) if ran.stderr.is_empty() => Ok(Content::Nothing),
+        Some(2) if ran.stderr.is_empty() && is_marked => Ok(Content::Unfinished),
+        Some(2) if ran.stderr.is_empty() => Ok(Content::Unrecognised),
         Some(0) => Ok(Content::Known(name(&text).to_owned())),
         Some(8) => Err(Status::failed_precondition(format!(
             "{device} holds signatures of several filesystems: `wipefs` shows them"
@@ -186,25 +206,20 @@ fn read_ends(device: &Path) -> io::Result<Vec<u8>> {
     Ok(begin)
 }
 
-/// Whether a device begins with an XFS that `mkfs.xfs` was still at when it was cut short: it marks the superblock until all is written, and no
-/// kernel mounts one with that mark, so that nobody has ever had a file there. (`mkfs.ext4` writes its superblock last.)
+/// Whether a device begins with an XFS that `mkfs.xfs` was still at when it was cut short: it sets a flag in the superblock until all is
+/// written. (`mkfs.ext4` and `mkfs.btrfs` write their signature last.)
 fn is_unfinished(begin: &[u8]) -> bool {
     // `sb_inprogress` of the superblock.
     const MARK: usize = 126;
     begin.starts_with(b"XFSB") && begin.get(MARK).is_some_and(|mark| *mark != 0)
 }
 
-/// Removes the superblock of a filesystem that was not finished: `mkfs` refuses a device on which something is.
-async fn clear(device: &str) -> Result<(), Status> {
-    let path = device.to_owned();
-    let clear = move || {
-        let mut file = File::options().write(true).open(path)?;
-        file.write_all(&[0; 4096])?;
-        file.sync_all()
-    };
-    let cleared = tokio::task::spawn_blocking(clear).await;
-    let cleared = cleared.unwrap_or_else(|error| Err(io::Error::other(error)));
-    cleared.map_err(|error| Status::internal(format!("{device}: {error}")))
+/// Runs what waits for the device on a thread that may wait.
+async fn on_device<T: Send + 'static>(device: &str, work: fn(&Path) -> io::Result<T>) -> Result<T, Status> {
+    let path: PathBuf = device.into();
+    let done = tokio::task::spawn_blocking(move || work(&path)).await;
+    let done: io::Result<T> = done.unwrap_or_else(|error| Err(io::Error::other(error)));
+    done.map_err(|error| Status::internal(format!("{device}: {error}")))
 }
 
 async fn make(device: &str, wanted: Filesystem, options: &[&str]) -> Result<(), Status> {
@@ -239,8 +254,8 @@ fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
 }
 
 /// Repairs what is safe to repair. XFS does so when it is mounted.
-async fn check(device: &str, wanted: Filesystem, is_read_only: bool) -> Result<(), Status> {
-    if wanted != Filesystem::Ext4 || is_read_only {
+async fn check(device: &str, wanted: Filesystem) -> Result<(), Status> {
+    if wanted != Filesystem::Ext4 {
         return Ok(());
     }
     let ran = output("e2fsck", &["-p", device]).await?;
@@ -324,12 +339,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_nothing_is_nothing() {
+    async fn signatures_are_recognised() {
         let ran = |program: &str, args: &[&str]| {
             let ran = std::process::Command::new(program).args(args).output().unwrap();
             assert!(ran.status.success(), "{program}: {ran:?}");
         };
-        assert_eq!(probe_file(|_| ()).await.unwrap(), Content::Nothing);
+        assert_eq!(probe_file(|_| ()).await.unwrap(), Content::Unrecognised);
         let ext4 = probe_file(|path| ran("mkfs.ext4", &["-q", path])).await;
         assert_eq!(ext4.unwrap(), Content::Known("ext4".to_owned()));
         // A partition table: two bytes at the end of the first sector, and an entry.
@@ -351,18 +366,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_mkfs_did_not_finish_is_made_anew() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(400 << 20).unwrap();
-        let path = file.path().to_str().unwrap();
-        make(path, Filesystem::Xfs, &[]).await.unwrap();
-        assert_eq!(probe(path).await.unwrap(), Content::Known("xfs".to_owned()));
-        // The mark that it has until `mkfs.xfs` comes to its end.
-        std::os::unix::fs::FileExt::write_all_at(file.as_file(), &[1], 126).unwrap();
-        assert_eq!(probe(path).await.unwrap(), Content::Unfinished);
-        clear(path).await.unwrap();
-        assert_eq!(probe(path).await.unwrap(), Content::Nothing);
-        make(path, Filesystem::Xfs, &[]).await.unwrap();
+    async fn only_a_marked_filesystem_counts_as_unfinished() {
+        // What each `mkfs` writes last: a signature, or the end of XFS's flag.
+        for (wanted, sizes_mib, at, unfinished) in [
+            (Filesystem::Ext4, &[1, 2, 8, 32, 400, 20_000][..], 1080, 0),
+            (Filesystem::Xfs, &[300, 20_000], 126, 1),
+            (Filesystem::Btrfs, &[128, 20_000], (64 << 10) + 64, 0),
+        ] {
+            for size_mib in sizes_mib {
+                let file = tempfile::NamedTempFile::new().unwrap();
+                file.as_file().set_len(size_mib << 20).unwrap();
+                let path = file.path().to_str().unwrap();
+                let interrupt = || file.as_file().write_all_at(&[unfinished], at).unwrap();
+                for _attempt in 0..2 {
+                    mkfs_marks::set(file.path()).unwrap();
+                    make(path, wanted, &[]).await.unwrap();
+                    assert_eq!(probe(path).await.unwrap(), Content::Known(wanted.name().to_owned()));
+                    interrupt();
+                    let found = probe(path).await.unwrap();
+                    assert_eq!(found, Content::Unfinished, "{wanted:?}, {size_mib} MiB");
+                }
+                // The same damage to a filesystem that was in use.
+                mkfs_marks::remove(file.path()).unwrap();
+                assert_ne!(probe(path).await.unwrap(), Content::Unfinished);
+            }
+        }
     }
 
     /// Whatever the programs have as their defaults that were installed with this.

@@ -5,6 +5,7 @@ mod ephemeral;
 mod expansion;
 mod filesystem;
 pub(crate) mod freeze;
+mod mkfs_marks;
 mod options;
 mod read_only;
 mod room;

@@ -130,7 +130,8 @@ impl Staging<'_> {
                 mkfs: mkfs_options,
                 flags,
             };
-            let mounted = filesystem::mount(&device.path, path, *filesystem, options, wanted.is_read_only).await;
+            let mounted =
+                filesystem::mount(devices, &device.path, path, *filesystem, options, wanted.is_read_only).await;
             match mounted {
                 Err(problem) if wanted.is_read_only && problem.code() == Code::Internal => {
                     tracing::info!(
@@ -139,7 +140,7 @@ impl Staging<'_> {
                         "the filesystem's journal must be replayed first"
                     );
                     device = self.recover(*filesystem).await?;
-                    filesystem::mount(&device.path, path, *filesystem, options, true).await?;
+                    filesystem::mount(devices, &device.path, path, *filesystem, options, true).await?;
                 }
                 mounted => mounted?,
             }
@@ -161,7 +162,7 @@ impl Staging<'_> {
             volume: self.volume,
             ..MountOptions::default()
         };
-        filesystem::mount(&device.path, self.path, filesystem, options, false).await?;
+        filesystem::mount(self.devices, &device.path, self.path, filesystem, options, false).await?;
         unmount(self.path).await?;
         self.devices.close(self.volume).await?;
         self.open(Role::Reader).await

@@ -12,6 +12,7 @@ mod engines;
 mod failure;
 pub mod joining;
 pub mod nbd;
+pub mod nbd_status;
 pub mod problems;
 pub mod regions;
 pub mod reports;

@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::{BufMut as _, BytesMut};
 use cairn_nbd::wire::{
-    Dialect, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, Request, SIMPLE_REPLY_MAGIC, client_flag, command,
+    Dialect, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, Request, SIMPLE_REPLY_MAGIC, client_flag, command, info,
     option_code, reply_code,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -19,20 +19,47 @@ const ANSWER_BYTES_MAX: u32 = 64 << 10;
 /// # Errors
 /// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection.
 pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
+    greet(stream).await?;
+    go(stream, export).await.map(drop)
+}
+
+/// Answers the greeting with which a connection begins.
+pub(crate) async fn greet(stream: &mut Socket) -> io::Result<()> {
     if (stream.read_u64().await?, stream.read_u64().await?) != (GREETING_MAGIC, OPTION_MAGIC) {
         return Err(broken("it does not speak NBD"));
     }
     let _flags: u16 = stream.read_u16().await?;
-    let name_bytes: u32 = u16::try_from(export.len()).map_err(io::Error::other)?.into();
-    let mut hello = BytesMut::new();
-    hello.put_u32(client_flag::FIXED_NEWSTYLE | client_flag::NO_ZEROES);
-    hello.put_u64(OPTION_MAGIC);
-    for number in [option_code::GO, 4 + name_bytes + 2, name_bytes] {
-        hello.put_u32(number);
-    }
-    hello.put_slice(export.as_bytes());
-    hello.put_u16(0);
-    stream.write_all(&hello).await?;
+    stream
+        .write_u32(client_flag::FIXED_NEWSTYLE | client_flag::NO_ZEROES)
+        .await
+}
+
+/// Ends the negotiation, and returns the export's size in bytes.
+pub(crate) async fn go(stream: &mut Socket, export: &str) -> io::Result<u64> {
+    let mut body: Vec<u8> = string(export)?;
+    body.put_u16(0);
+    let answers: Vec<Vec<u8>> = ask(stream, option_code::GO, &body).await?;
+    let size_of = |answer: &Vec<u8>| answer.strip_prefix(&info::EXPORT.to_be_bytes())?.first_chunk().copied();
+    let size: Option<[u8; 8]> = answers.iter().find_map(size_of);
+    size.map(u64::from_be_bytes)
+        .ok_or_else(|| broken("an export without a size"))
+}
+
+/// A text as options have it, behind its length.
+pub(crate) fn string(text: &str) -> io::Result<Vec<u8>> {
+    let length: u32 = u16::try_from(text.len()).map_err(io::Error::other)?.into();
+    Ok([&length.to_be_bytes(), text.as_bytes()].concat())
+}
+
+/// Sends an option, and returns the answers that come before its acknowledgement.
+pub(crate) async fn ask(stream: &mut Socket, option: u32, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    let mut bytes = BytesMut::new();
+    bytes.put_u64(OPTION_MAGIC);
+    bytes.put_u32(option);
+    bytes.put_u32(u32::try_from(body.len()).map_err(io::Error::other)?);
+    bytes.put_slice(body);
+    stream.write_all(&bytes).await?;
+    let mut answers: Vec<Vec<u8>> = Vec::new();
     loop {
         let (magic, _option): (u64, u32) = (stream.read_u64().await?, stream.read_u32().await?);
         let (kind, length): (u32, u32) = (stream.read_u32().await?, stream.read_u32().await?);
@@ -42,7 +69,7 @@ pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
         let mut data: Vec<u8> = vec![0; length as usize];
         stream.read_exact(&mut data).await?;
         if kind == reply_code::ACK {
-            return Ok(());
+            return Ok(answers);
         }
         if kind & reply_code::ERROR != 0 {
             return Err(io::Error::new(
@@ -50,6 +77,7 @@ pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
                 String::from_utf8_lossy(&data),
             ));
         }
+        answers.push(data);
     }
 }
 
@@ -106,6 +134,6 @@ pub async fn probe(stream: &mut Socket) -> io::Result<()> {
     }
 }
 
-fn broken(what: &str) -> io::Error {
+pub(crate) fn broken(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

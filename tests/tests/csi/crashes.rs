@@ -11,10 +11,11 @@ use crate::pod::{Pod, with_node, write};
 const MIB: u64 = 1 << 20;
 const DRIVER: [&str; 2] = ["--device", "fuse"];
 /// Every place where the driver can be made to end, in the order in which a pod's life comes by them.
-const PLACES: [&str; 10] = [
+const PLACES: [&str; 11] = [
     "taken",
     "planned",
     "kept",
+    "marked",
     "formatted",
     "mounted",
     "shown",

@@ -5,6 +5,7 @@ mod changes;
 mod crashes;
 mod expansion;
 mod files;
+mod formatting;
 mod freeze;
 mod handover;
 mod hotplug;
