@@ -98,6 +98,9 @@ mutations! {
     AcksBeforeMajority, "acks-before-majority":
         "A leader acknowledges a write once its own frame is durable, before any follower has it.";
         caught by "counting the media that hold an acknowledged write: fewer than a majority; or by a lost write after the leader's death".
+    LeadsBeforeDurable, "leads-before-durable":
+        "A sole voter leads as soon as it campaigns, before its term is durable.";
+        caught by "a message to a learner with a term that the sender's media lacks, or a term that is led twice".
     WitnessNeverGetsPayload, "witness-never-gets-payload":
         "A witness is sent every entry at once, and without its payload.";
         caught by "counting the media that hold an acknowledged write".

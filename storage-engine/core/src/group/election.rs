@@ -85,8 +85,10 @@ impl Group {
     }
 
     /// Asks to lead; the vote decides.
-    pub(crate) fn campaign(&mut self) {
-        if let Err(error) = self.node.campaign() {
+    pub(crate) fn campaign(&mut self, context: &DiskContext) {
+        if self.elects_itself(context) {
+            self.campaign_alone();
+        } else if let Err(error) = self.node.campaign() {
             tracing::debug!(group = %self.spec.group, %error, "could not campaign");
         }
     }
@@ -129,6 +131,10 @@ impl Group {
             return;
         }
         if known.is_local && !self.election.known.is_local {
+            assert!(
+                self.persistence.durable_term() == self.term() || mutated!(context.seeded, LeadsBeforeDurable),
+                "a term is durable before it is led"
+            );
             self.begin_leading(context);
         }
         if !known.is_local && self.election.known.is_local {
@@ -154,9 +160,14 @@ impl Group {
     /// Ticks raft-rs, unless the replica must not campaign now.
     pub(super) fn tick_election(&mut self, context: &mut DiskContext) {
         self.draw_election_timeout(context);
-        let waits: bool = context.is_any_congested() && self.waits_for_links(context);
+        let is_alone: bool = !self.is_leader() && self.elects_itself(context);
+        let waits: bool = (is_alone && self.node.raft.state == StateRole::Candidate)
+            || (context.is_any_congested() && self.waits_for_links(context));
         if !waits && !self.may_not_campaign() && !self.skip_campaign(context) {
-            self.node.tick();
+            match is_alone {
+                true => self.tick_alone(),
+                false => _ = self.node.tick(),
+            }
         }
         let is_first = self
             .spec
@@ -167,7 +178,7 @@ impl Group {
         let is_due: bool =
             self.election.timeout.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !context.latency.is_stalled(context.now);
         if self.election.is_fresh && is_first && nobody_leads && is_due && !self.awaits_delayed_votes(context) {
-            self.campaign();
+            self.campaign(context);
         }
         self.election.is_fresh &= nobody_leads;
     }

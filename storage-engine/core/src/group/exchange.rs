@@ -110,6 +110,8 @@ impl Group {
                 false
             }
             RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(context) && self.is_above_floor(wire),
+            RaftKind::RequestVoteResponse | RaftKind::RequestPreVoteResponse => !self.elects_itself(context),
+            RaftKind::TimeoutNow if self.elects_itself(context) => false,
             RaftKind::TimeoutNow if self.map.is_witness() => false,
             RaftKind::TimeoutNow => !context.directives.is_draining() && !self.is_installing() && !self.is_renewed(),
             RaftKind::Append => !context.log.is_exhausted() && !self.applied.is_backlog_full() && self.may_store(wire),

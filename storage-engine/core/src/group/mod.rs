@@ -41,6 +41,7 @@ mod restore;
 mod revert;
 mod salvage;
 mod snapshot;
+mod sole_voter;
 mod status;
 mod storage;
 mod table;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::lost::may_have_placeholder;
+use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
 use super::Group;
@@ -167,6 +168,12 @@ impl Group {
             self.watch_data_voters(context);
             self.hand_over_from_witness(context);
         }
+        if self.node.raft.state == StateRole::Candidate {
+            self.count_own_vote(context);
+        }
+        if self.salvaging.is_persisting() {
+            self.commit_salvage();
+        }
         self.try_install(context);
         self.serve_streams(context);
         self.admit_delayed_writes(context);
@@ -230,9 +237,23 @@ impl Group {
         })
     }
 
-    /// Writes term and vote behind the record that the replica begins with.
-    pub(crate) fn remember(&self, context: &mut DiskContext) {
+    /// Writes the hard state, although raft-rs has not asked for that.
+    pub(super) fn remember(&self, context: &mut DiskContext) {
         self.push_hard_state(context);
+    }
+
+    /// Writes term and vote behind the record that a renewed replica begins with. raft-rs takes them for durable, but they may still have
+    /// been on their way to the disk, so all messages wait for this record.
+    pub(crate) fn persist_renewal(&mut self, context: &mut DiskContext) {
+        let persist: Persist = Persist {
+            ticket: self.push_hard_state(context),
+            number: 0,
+            term: self.term(),
+            since: context.now,
+            entries: None,
+            messages: Vec::new(),
+        };
+        self.persistence.persists.push_back(persist);
     }
 
     /// Queues a ready until its records are durable; at once if it and all before it have none.

@@ -101,7 +101,7 @@ impl Group {
         let mut message: Message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (NOBODY.get(), self.replica.get(), term);
-        (message.index, message.log_term, message.commit) = (last, last_term, last + 1);
+        (message.index, message.log_term, message.commit) = (last, last_term, log.committed);
         message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
         tracing::warn!(group = %self.spec.group, last, generation = salvage.generation, "salvaging: this replica goes on alone");
         self.salvaging.persisting = Some(id);
@@ -134,11 +134,21 @@ impl Group {
         }
     }
 
-    /// The entry is applied: the survivor leads.
+    /// Commits the salvage's entry, and all before it, if it is durable. A checkpoint would keep what is applied any earlier, also if a
+    /// crash took the entry.
+    #[cold]
+    pub(super) fn commit_salvage(&mut self) {
+        let log = &mut self.node.raft.raft_log;
+        if log.persisted == log.last_index() {
+            log.commit_to(log.persisted);
+        }
+    }
+
+    /// The entry is applied: the survivor elects itself.
     pub(super) fn finish_salvage(&mut self, context: &mut DiskContext) {
         let is_applied: bool = self.applied.index() == self.node.raft.raft_log.last_index();
         if let Some(id) = self.salvaging.persisting.take_if(|_| is_applied) {
-            self.campaign();
+            self.campaign(context);
             context.end_command(id, Ok(CommandReply::Done));
         }
     }

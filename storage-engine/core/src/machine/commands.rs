@@ -309,7 +309,7 @@ impl Running {
                     .first()
                     .is_some_and(|member| member.replica == group.replica)
                 {
-                    group.campaign();
+                    group.campaign(&self.context);
                 }
                 self.groups.insert(number, group);
                 self.context.beats.start_ticks(number);
@@ -411,7 +411,7 @@ impl Running {
                     term: floor.term,
                 };
                 self.created.insert(number, self.context.log.push(created));
-                group.remember(&mut self.context);
+                group.persist_renewal(&mut self.context);
                 // What the log holds of the old state, and of what was received beside it, can go.
                 self.context.checkpoint_needs.request();
                 group.offered(&mut self.context, from, offer);

@@ -54,6 +54,7 @@ mod scrub;
 mod scsi;
 mod seeds;
 mod soak;
+mod sole_voter;
 mod space;
 mod takeover;
 mod together;
