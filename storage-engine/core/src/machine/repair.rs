@@ -8,6 +8,7 @@ use crate::disk::pager::Unseen;
 use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, Ended, RepairOutcome};
 use crate::event::{Command, CommandError, CommandId, CommandReply, DiskFault, RepairStep};
+use crate::maintenance::lost::take_findings;
 
 impl Running {
     /// Asks for blocks that a read has not found on the disk: the other replicas of their volume, which may be a base of the one
@@ -23,6 +24,7 @@ impl Running {
 
     #[cold]
     pub(super) fn repair_ended(&mut self, ended: Ended) {
+        let Some(ended) = self.unless_held(ended) else { return };
         match ended.consumer {
             Consumer::Scrub { serial, .. } => {
                 for scrub in self.verifier.passes().chain([&mut self.scrub]) {
@@ -33,6 +35,19 @@ impl Running {
                 group.repaired(context, consumer, ended.outcome);
             }),
         }
+    }
+
+    /// A client learns of a loss only once that is durable. A replica that has stopped forbids checkpoints, so nobody waits then.
+    fn unless_held(&mut self, ended: Ended) -> Option<Ended> {
+        if let (Consumer::Read { reader, read, .. }, RepairOutcome::Lost { .. }) = (ended.consumer, &ended.outcome)
+            && self.lost.is_empty()
+            && let Some(group) = self.groups.get_mut(&reader)
+            && group.is_read_of_client(read)
+        {
+            take_findings(&mut self.context, &self.groups);
+            return self.context.hold_until_recorded(ended);
+        }
+        Some(ended)
     }
 
     pub(super) fn scrub_read(&mut self, serial: u64, result: &Result<Bytes, DiskFault>) {

@@ -334,6 +334,7 @@ impl Checkpoints {
         context
             .checkpointed
             .set(self.generation, &under.chunks, under.table.directory.as_ref(), origin);
+        context.losses_recorded();
         self.next_for_index = context.now.after(INDEX_PAUSE);
         self.next_for_discards = context.now.after(DISCARD_PAUSE);
         let cut = context.log.begin_at(under.plan.begins);

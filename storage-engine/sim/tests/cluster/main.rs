@@ -48,6 +48,7 @@ mod order;
 mod pace;
 mod paging;
 mod points;
+mod recorded_loss;
 mod repair;
 mod restore;
 mod scrub;

@@ -30,7 +30,7 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause when every peer has been asked.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// After so long the reader is told to ask again: before its gateway would look for another leader.
-const READER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Failed reads of a block alone before it is lost. A copy makes the loss permanent, so one transient error must not be enough.
 const PROBES_MIN: u32 = 3;
 

@@ -4,7 +4,7 @@
 //! `maintenance::lost` keeps it in step with the block maps.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_format::lost::{LostReplica, LostWord, WORD_BLOCKS};
@@ -22,6 +22,8 @@ pub(crate) type WordKey = (u64, u64);
 struct Losses {
     words: BTreeMap<WordKey, LostWord>,
     is_truncated: bool,
+    /// The list's version when it was truncated.
+    truncated_at: u64,
     /// The list's version at the last change.
     version: u64,
     shown: LostBlocks,
@@ -36,8 +38,11 @@ pub(crate) struct LostList {
     words: usize,
     /// Raised by each change.
     version: u64,
-    /// The version that the last checkpoint began with.
+    /// The version that the last checkpoint began with, and that of the last durable one.
     saved: u64,
+    stored: u64,
+    /// The version that last added a block at each word's address, until a durable checkpoint has it.
+    unstored: BTreeMap<(GroupId, u64), u64>,
     /// Losses that did not fit.
     overflows: u64,
 }
@@ -61,6 +66,8 @@ impl LostList {
             groups,
             version: 1,
             saved: 1,
+            stored: 1,
+            unstored: BTreeMap::new(),
             overflows: 0,
         }
     }
@@ -81,6 +88,20 @@ impl LostList {
     /// Whether a checkpoint has begun since the last change.
     pub(crate) const fn is_saved(&self) -> bool {
         self.saved == self.version
+    }
+
+    /// The checkpoint that began last is durable.
+    pub(crate) fn note_stored(&mut self) {
+        self.stored = self.saved;
+        self.unstored.retain(|_, version| *version > self.stored);
+    }
+
+    /// Whether a start would find all that is listed at these addresses, and that the list is truncated if it is.
+    pub(crate) fn is_stored(&self, group: GroupId, addresses: &Range<u64>) -> bool {
+        let ((first, _), _): (WordKey, u64) = key_and_bit(addresses.start, 0);
+        let mut unstored = self.unstored.range((group, first)..(group, addresses.end));
+        let losses: Option<&Losses> = self.groups.get(&group);
+        unstored.next().is_none() && losses.is_none_or(|losses| losses.truncated_at <= self.stored)
     }
 
     /// Whether each replica reports its list as it is.
@@ -143,13 +164,16 @@ impl LostList {
         if word.mask & bit == 0 || word.entry < entry {
             (word.mask, word.entry) = (word.mask | bit, word.entry.max(entry));
             self.changed(group);
+            self.unstored.insert((group, key.0), self.version);
         }
     }
 
     /// A block is lost that cannot be listed.
     pub(crate) fn truncate(&mut self, group: GroupId) {
         self.overflows += 1;
-        if !std::mem::replace(&mut self.groups.entry(group).or_default().is_truncated, true) {
+        let losses: &mut Losses = self.groups.entry(group).or_default();
+        if !std::mem::replace(&mut losses.is_truncated, true) {
+            losses.truncated_at = self.version + 1;
             self.changed(group);
         }
     }
@@ -255,6 +279,22 @@ mod tests {
         assert!(list.is_saved() && loaded.is_saved());
         assert_eq!(Vec::from_iter(loaded.births_at(GROUP, 70)), [5, 9]);
         assert_eq!(loaded.births_at(GROUP, 71).count(), 0);
+    }
+
+    #[test]
+    fn a_loss_is_stored_only_by_a_checkpoint_that_began_after_it() {
+        let mut list: LostList = LostList::default();
+        list.insert(GROUP, 70, 5, LogIndex(0));
+        list.save();
+        list.insert(GROUP, 200, 5, LogIndex(0));
+        assert!(!list.is_stored(GROUP, &(70..71)) && list.is_stored(GROUP, &(0..64)));
+        list.note_stored();
+        assert!(list.is_stored(GROUP, &(70..71)) && !list.is_stored(GROUP, &(100..201)));
+        list.truncate(GROUP);
+        assert!(!list.is_stored(GROUP, &(70..71)));
+        list.save();
+        list.note_stored();
+        assert!(list.is_stored(GROUP, &(0..256)));
     }
 
     #[test]

@@ -8,8 +8,9 @@
 //! requested from one peer after another. A peer returns only blocks that it has under the same checksum and that match it. The reply's
 //! checksums are verified on arrival, and here again against the map's.
 //! - If all blocks are found, the read continues.
-//! - If *every* other voter reports its copy corrupt too, the block is *lost*: a client gets an error that names it, and whatever copies
-//!   it gets a placeholder (RFC 0017). An offline member may have a good copy, so fewer reports are not enough.
+//! - If *every* other voter reports its copy corrupt too, the block is *lost*: a client gets an error that names it, once that is on the
+//!   media ([`record`]), and whatever copies it gets a placeholder (RFC 0017). An offline member may have a good copy, so fewer reports
+//!   are not enough.
 //! - Otherwise the reader is told within a second to retry, and the client sees a pause. After [`loss::TIMEOUT`] the block is lost,
 //!   rather than wait for a member that may never return. It is listed ([`lost`]), and requested again when one does.
 //!
@@ -46,6 +47,7 @@ mod heal;
 mod known;
 pub(crate) mod loss;
 pub(crate) mod lost;
+mod record;
 pub(crate) mod serve;
 mod unwritable;
 
@@ -118,6 +120,7 @@ pub(crate) struct Repairs {
     unwritable: unwritable::Unwritable,
     clearing: clear::Clearing,
     known: known::KnownDamage,
+    recording: record::Recording,
     totals: DamageCounts,
     ended: VecDeque<Ended>,
     findings: VecDeque<findings::Finding>,
@@ -149,6 +152,7 @@ impl Repairs {
             unwritable: unwritable::Unwritable::default(),
             clearing: clear::Clearing::default(),
             known: known::KnownDamage::default(),
+            recording: record::Recording::default(),
             totals: DamageCounts::default(),
             ended: VecDeque::new(),
             findings: VecDeque::new(),
@@ -231,6 +235,7 @@ impl Repairs {
         self.unwritable.forget(group);
         self.known.forget(group);
         self.ended.retain(|ended| ended.group != group);
+        self.recording.held.retain(|(_, ended)| ended.group != group);
         self.findings.retain(|finding| finding.group != group);
         self.donors.remove(&group);
     }
@@ -264,6 +269,7 @@ impl DiskContext {
     /// Time passes for repairs.
     pub(crate) fn tick_repairs(&mut self) {
         self.check_repairs();
+        self.release_recorded();
         let now = self.now;
         self.repairs.known.tick(now);
         self.repairs.healing.tick(now);

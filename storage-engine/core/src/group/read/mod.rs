@@ -514,6 +514,12 @@ impl Group {
         }
     }
 
+    /// Whether a client waits for this read.
+    pub(crate) fn is_read_of_client(&mut self, read: u64) -> bool {
+        let gathering: Option<&mut Gathering> = self.reads.gathering.get_mut(read);
+        gathering.is_some_and(|gathering| matches!(gathering.reader, Reader::Client(_)))
+    }
+
     /// The repair of a piece has ended. A lost block fails a client's read. A clone or a revert writes its placeholder.
     pub(crate) fn piece_repaired(
         &mut self,

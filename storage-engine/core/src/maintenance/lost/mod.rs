@@ -26,7 +26,7 @@ use crate::time::Timestamp;
 use retry::Retry;
 use survey::Survey;
 
-/// The least time between two checkpoints for the list's sake. A crash within it hides a loss until the next read or scrub of the block.
+/// The least time between two checkpoints for the list's sake, unless a client or a scrub waits for one.
 const SAVE_PAUSE: Duration = Duration::from_secs(2);
 
 type Groups = BTreeMap<GroupId, Group>;
@@ -79,7 +79,8 @@ impl LostReview {
     }
 }
 
-fn take_findings(context: &mut DiskContext, groups: &Groups) {
+/// Moves what repairs have found into the list, as far as the leaves are in memory.
+pub(crate) fn take_findings(context: &mut DiskContext, groups: &Groups) {
     while let Some(finding) = context.repairs.first_finding() {
         if let Some(group) = groups.get(&finding.group) {
             let (lba, block): (Lba, DiskBlock) = (Lba(finding.lba), DiskBlock(finding.block));
