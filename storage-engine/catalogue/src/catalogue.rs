@@ -325,16 +325,14 @@ impl Catalogue {
         pools.iter().copied().rev().max_by_key(count)
     }
 
-    /// Whether a volume goes on with one copy when its witness is full: its setting says so, or somebody has removed a replica's node.
-    pub fn may_go_alone(&self, volume: &VolumeRecord) -> bool {
-        let is_removed = |replica: &ReplicaRecord| {
-            let mut former = self.former_nodes();
-            self.is_given_up(replica.disk)
-                && former.any(|former| former.id == replica.node && former.fate != Fate::Lost)
+    /// The volumes of a node that go on with one copy when their witness is full. Only their setting allows that.
+    pub fn going_alone(&self, node: NodeId) -> BTreeSet<GroupId> {
+        let disks = self.nodes.get(&node).into_iter().flat_map(|node| &node.disks);
+        let volumes = disks.flat_map(|disk| self.volumes.with(VolumeKey::OnDisk(disk.id)));
+        let is_allowed = |volume: &&VolumeRecord| {
+            volume.shape().witnesses > 0 && VolumeSpec::from_labels(&volume.policy.labels).witness_full == Some(true)
         };
-        volume.shape().witnesses > 0
-            && (VolumeSpec::from_labels(&volume.policy.labels).witness_full == Some(true)
-                || volume.data_replicas().any(is_removed))
+        volumes.filter(is_allowed).map(|volume| volume.group).collect()
     }
 
     /// The replicas that belong on `disk`, with their volumes.

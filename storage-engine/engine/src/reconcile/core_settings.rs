@@ -34,11 +34,10 @@ pub(super) struct CoreSettings {
 fn of_witnesses(view: &Catalogue, node: NodeId) -> Vec<Command> {
     let disks = view.nodes.get(&node).into_iter().flat_map(|node| &node.disks);
     let volumes = disks.flat_map(|disk| view.volumes.with(VolumeKey::OnDisk(disk.id)));
-    let volumes: Vec<&VolumeRecord> = volumes.filter(|volume| volume.shape().witnesses > 0).collect();
-    let alone = volumes.iter().filter(|volume| view.may_go_alone(volume));
-    let joined = volumes.iter().flat_map(|volume| &volume.replicas);
+    let volumes = volumes.filter(|volume: &&VolumeRecord| volume.shape().witnesses > 0);
+    let joined = volumes.flat_map(|volume| &volume.replicas);
     vec![
-        Command::SetAloneVolumes(alone.map(|volume| volume.group).collect()),
+        Command::SetAloneVolumes(view.going_alone(node)),
         Command::SetJoinedReplicas(joined.map(|replica| replica.id).collect()),
     ]
 }

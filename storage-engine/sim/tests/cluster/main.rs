@@ -60,6 +60,7 @@ mod space;
 mod takeover;
 mod together;
 mod uncommitted;
+mod witness_wait;
 mod witnesses;
 mod zones;
 

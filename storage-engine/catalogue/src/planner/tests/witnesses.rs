@@ -11,7 +11,7 @@ use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
-use crate::{Command, PlacementCommand};
+use crate::{Command, Fate, MaintenanceCommand, PlacementCommand, PolicyChange};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
@@ -227,4 +227,22 @@ fn a_restore_needs_no_room_beside_its_witness() {
         placement::place(&scene.catalogue, &scene.seen(), &wish).ok()?.pop()
     };
     assert_eq!([place(2), place(3)], [Some((node(1), disk(1))), None]);
+}
+
+#[test]
+fn only_its_setting_lets_a_volume_go_on_with_one_copy() {
+    for fate in [Fate::Lost, Fate::Removed, Fate::Retired] {
+        let mut scene: Scene = Scene::new(3, &[&[1]]);
+        scene.pool(&[3], WITNESS_POOL);
+        scene.reach_count(2);
+        scene.run(PlacementCommand::SetFate { node: node(2), fate });
+        scene.lose(&[2]);
+        assert_eq!(scene.catalogue.going_alone(node(1)), [].into(), "{fate:?}");
+        let change: PolicyChange = PolicyChange {
+            labels: [("cairn.storage/witness-full".to_owned(), "alone".to_owned())].into(),
+            ..PolicyChange::default()
+        };
+        scene.run(MaintenanceCommand::SetPolicy { group: VOLUME, change });
+        assert_eq!(scene.catalogue.going_alone(node(1)), [VOLUME].into());
+    }
 }

@@ -11,9 +11,10 @@
 //!
 //! # One copy
 //! A data voter is demoted if the witness is full and the volume may go on alone, or if that voter asks for it because it has to
-//! discard its state. A full witness beside a single data voter protects nothing, and is demoted too. The leader promotes both again as
-//! soon as they have caught up, the data replica first. It never promotes a learner that is still joining: the control plane may call
-//! that move off, and counts on it not to vote.
+//! discard its state. Beside a single data voter, the witness has the second copy of every new write. So a full one is demoted only if the
+//! volume may go on alone, however the other data voter came to be missing. Otherwise writes wait. The leader promotes both again as soon
+//! as they have caught up, the data replica first. It never promotes a learner that is still joining: the control plane may call that move
+//! off, and counts on it not to vote.
 
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_format::member::{Member, MemberChange, has_witness};
@@ -118,8 +119,8 @@ impl Group {
 
     fn due_demotion(&self, context: &DiskContext, asking: Option<ReplicaId>) -> Option<MemberChange> {
         let members: &Membership = self.members.applied();
-        let is_full: bool = self.is_witness_full(context.now);
-        if !is_full && asking.is_none() {
+        let goes_alone: bool = self.is_witness_full(context.now) && context.directives.may_go_alone(self.spec.group);
+        if !goes_alone && asking.is_none() {
             return None;
         }
         let witness: &Member = members.voters.iter().find(|voter| voter.is_witness())?;
@@ -128,9 +129,9 @@ impl Group {
             .filter(|voter| *voter != self.replica)
             .min_by_key(|voter| self.matched(*voter));
         let demoted: ReplicaId = match last {
-            None => is_full.then_some(witness.replica)?,
+            None => goes_alone.then_some(witness.replica)?,
             // It may only be the leader's own disk that is late.
-            Some(last) if is_full && context.directives.may_go_alone(self.spec.group) => Some(last)
+            Some(last) if goes_alone => Some(last)
                 .filter(|last| self.matched(*last) < self.matched(self.replica) || !self.is_live(context, *last))?,
             Some(_) => asking.filter(|asking| members.is_voter(*asking))?,
         };
