@@ -13,7 +13,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use cairn_catalogue::{Catalogue, codec};
 
 use super::copy::CopyWriter;
+use super::media::Media;
 use super::store::{KEY_APPLIED, KEY_FORMER, StoreError, write};
 
 /// The state machine's tree.
@@ -33,6 +34,9 @@ const CACHE_BYTES: u64 = 8 << 20;
 const JOBS_MAX: usize = 4096;
 /// How long somebody waits for what has to be on the media before the next step.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after a batch the thread flushes, unless somebody asks earlier. sled takes batches without touching its files, so only a flush
+/// stores them, or shows that the files hang.
+const FLUSH_DELAY: Duration = Duration::from_millis(500);
 
 /// The files, open.
 #[derive(Debug)]
@@ -42,6 +46,7 @@ pub(super) struct Files {
     pub(super) state: sled::Tree,
     pub(super) copy: sled::Tree,
     copy_writer: CopyWriter,
+    media: Media,
 }
 
 impl Files {
@@ -51,6 +56,7 @@ impl Files {
         let database = sled::Config::new()
             .path(path)
             .cache_capacity(CACHE_BYTES)
+            .flush_every_ms(None)
             .open()
             .map_err(fail)?;
         Ok(Self {
@@ -58,6 +64,7 @@ impl Files {
             state: database.open_tree(TREE_STATE).map_err(fail)?,
             copy: database.open_tree(TREE_COPY).map_err(fail)?,
             copy_writer: CopyWriter::default(),
+            media: Media::open(path).map_err(|error| fail(sled::Error::Io(error)))?,
             database,
         })
     }
@@ -111,7 +118,7 @@ impl Files {
         self.flush()
     }
 
-    fn put_former(&self, former: &Catalogue) -> Result<(), StoreError> {
+    fn put_former(&mut self, former: &Catalogue) -> Result<(), StoreError> {
         let put = self.copy.insert(
             [KEY_FORMER, &former.applied.get().to_be_bytes()].concat(),
             codec::encode_catalogue(former),
@@ -137,10 +144,11 @@ impl Files {
         }
     }
 
-    fn flush(&self) -> Result<(), StoreError> {
-        let flushed = self.database.flush();
+    /// Returns when everything is on the media.
+    pub(super) fn flush(&mut self) -> Result<(), StoreError> {
+        let flushed: sled::Result<usize> = self.database.flush();
         flushed
-            .map(|_| ())
+            .and_then(|_| self.media.sync().map_err(sled::Error::Io))
             .map_err(|source| StoreError::database(&self.path, source))
     }
 }
@@ -162,18 +170,19 @@ enum Job {
     Flush,
 }
 
+/// A job, and who waits for its end.
+type Order = (Job, Option<SyncSender<()>>);
+
 /// Since when the thread has been at its present job.
 type BusySince = Arc<Mutex<Option<Instant>>>;
 
 /// The way to the thread; dropped, it waits for its end, unless it hangs.
 #[derive(Debug)]
 pub(super) struct Database {
-    jobs: Option<SyncSender<(Job, Option<SyncSender<()>>)>>,
+    jobs: Option<SyncSender<Order>>,
     thread: Option<JoinHandle<()>>,
     has_failed: Arc<AtomicBool>,
     busy_since: BusySince,
-    /// When the first batch was sent that no flush has followed.
-    unflushed_since: Option<Instant>,
     /// Whether everything was sent since the last whole catalogue.
     is_complete: bool,
     /// Whether something is not in the database and waits for the next whole catalogue, for whoever watches the engine.
@@ -194,6 +203,7 @@ impl Database {
             has_failed: Arc::clone(&has_failed),
             is_behind: Arc::clone(&is_behind),
             is_told: false,
+            flush_at: None,
         };
         match files {
             Ok(files) => writer.files = Some(files),
@@ -207,7 +217,6 @@ impl Database {
             thread: Some(thread),
             has_failed,
             busy_since,
-            unflushed_since: None,
             is_complete: true,
             is_behind,
         })
@@ -243,19 +252,6 @@ impl Database {
     pub(super) fn put(&mut self, batch: sled::Batch) {
         if self.is_complete() {
             self.send(Job::Batch(batch), None);
-            self.unflushed_since.get_or_insert_with(Instant::now);
-        }
-    }
-
-    /// Flushes batches that were sent a while ago. sled takes them without touching its files, so only a flush shows that those hang.
-    pub(super) fn flush_if_due(&mut self) {
-        if self
-            .unflushed_since
-            .take_if(|since| since.elapsed() >= FLUSH_TIMEOUT)
-            .is_some()
-            && self.is_complete()
-        {
-            self.send(Job::Flush, None);
         }
     }
 
@@ -308,11 +304,30 @@ struct Writer {
     is_behind: Arc<AtomicBool>,
     /// Whether somebody was told that it has failed.
     is_told: bool,
+    /// When the batches are flushed that no flush has followed.
+    flush_at: Option<Instant>,
 }
 
 impl Writer {
-    fn run(mut self, jobs: &Receiver<(Job, Option<SyncSender<()>>)>) {
-        while let Ok((job, done)) = jobs.recv() {
+    /// The next job, or a flush if one is due. `None` once nobody sends any more.
+    fn next(&mut self, jobs: &Receiver<Order>) -> Option<Order> {
+        let left: Option<Duration> = self.flush_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let order: Order = match left {
+            None => jobs.recv().ok()?,
+            Some(Duration::ZERO) => (Job::Flush, None),
+            Some(left) => match jobs.recv_timeout(left) {
+                Ok(order) => order,
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => (Job::Flush, None),
+            },
+        };
+        // Every other job ends with a flush.
+        self.flush_at =
+            matches!(order.0, Job::Batch(_)).then(|| self.flush_at.unwrap_or_else(|| Instant::now() + FLUSH_DELAY));
+        Some(order)
+    }
+
+    fn run(mut self, jobs: &Receiver<Order>) {
+        while let Some((job, done)) = self.next(jobs) {
             *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             let result = catch_unwind(AssertUnwindSafe(|| self.carry_out(job)));
             *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = None;

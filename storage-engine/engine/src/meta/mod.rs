@@ -7,6 +7,7 @@ mod copy;
 mod database;
 pub mod group;
 pub mod log;
+mod media;
 pub mod store;
 
 #[cfg(test)]

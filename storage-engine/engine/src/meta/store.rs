@@ -260,7 +260,6 @@ impl Store {
 
     /// Writes everything anew if something could not be written, and the last attempt was a while ago.
     pub fn catch_up(&mut self) {
-        self.database.flush_if_due();
         let is_due = self.renewed.is_none_or(|renewed| renewed.elapsed() >= RETRY_PAUSE);
         if !self.is_written() && is_due && !self.database.is_hung() {
             self.renewed = Some(Instant::now());
