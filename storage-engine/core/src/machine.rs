@@ -94,8 +94,8 @@ struct Running {
     next_tick: Timestamp,
     /// What is written before all else.
     anchors: Anchors,
-    /// What recovery found, until the frame that opens the log is durable, and what has come meanwhile. What was read
-    /// may still be in the device's volatile cache: nobody may be told of it before a flush has followed.
+    /// What recovery found, until the frame that opens the log is durable, and what has come meanwhile. That frame
+    /// vouches for what was read, which the driver has flushed when it opened the disk.
     opening: Option<(RecoverySummary, Vec<Event>)>,
 }
 

@@ -45,6 +45,9 @@ pub struct Owner {
 }
 
 /// Opens a formatted disk for use: `O_DIRECT`, locked, with a valid superblock, of full size, and of `owner` if given.
+///
+/// It is flushed, because recovery vouches for whatever it reads. After a failed write or a copy, that may be only in a cache, and no
+/// later write would store it: with FUA, a durable write covers nothing but its own blocks.
 pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
     let file = open_exclusively(path, false)?;
     check_alignment(path, &file)?;
@@ -75,6 +78,7 @@ pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
             });
         }
     }
+    disk.file.sync_data().map_err(|source| disk.io("flushing", source))?;
     Ok(disk)
 }
 

@@ -231,7 +231,7 @@ impl LogWriter {
     }
 
     /// Whether the frame that opens the log is durable. Until then nothing that recovery found may be relied on by
-    /// others: it was read, but a power failure could still take it away.
+    /// others: nothing vouches for its last frames, so damage to them would be taken for a torn write.
     pub const fn is_open(&self) -> bool {
         self.is_open
     }

@@ -13,6 +13,7 @@ mod common;
 mod disk_io;
 mod disks;
 mod links;
+mod opening;
 mod refusal;
 mod replicated;
 mod streams;
