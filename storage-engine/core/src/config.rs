@@ -66,13 +66,18 @@ impl Timing {
         self.tick * self.election_ticks
     }
 
-    /// How long a leader may serve reads after the moment it sent what a majority has answered.
+    /// How long after hearing from a leader a follower grants no vote by its clock, even if it has forgotten that leader.
     ///
-    /// A follower counts whole ticks, the first of which may come at once: hence one tick less; another tick and a
-    /// tenth of the rest allow for clocks that run at different rates.
+    /// An election timeout counts whole ticks, the first of which may come at once. This is two ticks less, so it delays no election.
+    pub fn promise(&self) -> Duration {
+        self.tick * self.election_ticks.saturating_sub(2)
+    }
+
+    /// How long a leader may serve reads after the moment it sent what a majority has answered. It is a tenth less than what the
+    /// followers promise, for clocks that run at different rates.
     pub fn lease(&self) -> Duration {
-        let safe = self.tick * self.election_ticks.saturating_sub(2);
-        safe - safe / 10
+        let promise: Duration = self.promise();
+        promise - promise / 10
     }
 }
 

@@ -174,7 +174,7 @@ impl Group {
             .members
             .first()
             .is_some_and(|member| member.replica == self.replica);
-        let nobody_leads = self.node.raft.leader_id == 0;
+        let nobody_leads = self.node.raft.leader_id == 0 && !self.heard.is_binding(context);
         let is_due: bool =
             self.election.timeout.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !context.latency.is_stalled(context.now);
         if self.election.is_fresh && is_first && nobody_leads && is_due && !self.awaits_delayed_votes(context) {

@@ -3,6 +3,7 @@
 use cairn_api::ids::{DiskId, LogIndex};
 use cairn_format::entry::EntryId;
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use raft::CAMPAIGN_TRANSFER;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
@@ -19,6 +20,21 @@ pub(super) struct HeardStamp {
     term: u64,
     /// The highest stamp handled from it.
     stamp_ns: u64,
+    /// When its last message was handled. Its lease may rest on this replica for a while after that ([`super::lease`]).
+    at: Option<Timestamp>,
+}
+
+impl HeardStamp {
+    /// Whether a leader may still count on this replica to vote for nobody, itself included.
+    pub(super) fn is_binding(&self, context: &DiskContext) -> bool {
+        self.at
+            .is_some_and(|at| context.now.since(at) < context.config.timing.promise())
+    }
+
+    /// Whether a request for a vote may be considered. A leader that has started a transfer has given its lease up.
+    fn admits(&self, context: &DiskContext, request: &RaftMessage) -> bool {
+        !self.is_binding(context) || (request.context == CAMPAIGN_TRANSFER && request.term.get() > self.term)
+    }
 }
 
 impl Group {
@@ -73,7 +89,11 @@ impl Group {
             } else {
                 stamp_ns
             };
-            self.heard = HeardStamp { term, stamp_ns: latest };
+            self.heard = HeardStamp {
+                term,
+                stamp_ns: latest,
+                at: Some(context.now),
+            };
             self.hear_demand(context, &wire);
             if self.map.is_witness() {
                 self.hear_mirrored(context, &wire);
@@ -109,7 +129,9 @@ impl Group {
             RaftKind::Append if context.latency.is_stalled(context.now) && self.persistence.is_backed_up(context) => {
                 false
             }
-            RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(context) && self.is_above_floor(wire),
+            RaftKind::RequestVote | RaftKind::RequestPreVote => {
+                self.may_vote(context) && self.heard.admits(context, wire) && self.is_above_floor(wire)
+            }
             RaftKind::RequestVoteResponse | RaftKind::RequestPreVoteResponse => !self.elects_itself(context),
             RaftKind::TimeoutNow if self.elects_itself(context) => false,
             RaftKind::TimeoutNow if self.map.is_witness() => false,

@@ -7,9 +7,12 @@
 //! least `s`. Every other quorum intersects it, so no other leader can be elected before `s` plus the election timeout, as measured by
 //! the followers' clocks. The lease is shorter than that by two ticks and a tenth (`Timing::lease`).
 //!
-//! Three things could break this argument, and each is prevented:
+//! Four things could break this argument, and each is prevented:
 //! - A follower that restarts forgets that it has heard from a leader. So it neither votes nor campaigns for a full election timeout
 //!   after it starts (`Group::may_vote`).
+//! - raft-rs withholds votes only while it remembers a leader, and any message with a higher term makes it forget, such as the late
+//!   rejection of a pre-vote. So a follower also refuses requests for votes by the time at which it last heard a leader
+//!   (`Timing::promise`). It does not campaign either, because raft-rs restarts its election timer when it forgets.
 //! - A leadership transfer makes its target campaign at once, and the others vote for it. So starting a transfer revokes the lease for
 //!   the rest of the term, even if the transfer is abandoned: the message that starts the campaign may still be in flight.
 //! - A request that arrives after the clock was read could be checked against a lease that has since expired. So the driver reads the

@@ -48,6 +48,7 @@ mod order;
 mod pace;
 mod paging;
 mod points;
+mod promise;
 mod recorded_loss;
 mod repair;
 mod restore;
