@@ -125,6 +125,7 @@ impl Instant {
             info,
             cipher: None,
             client: None,
+            admission: cairn_core::event::Admission::default(),
         });
         let op = BlockOp::Trim {
             offset: 0,

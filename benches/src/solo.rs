@@ -261,6 +261,7 @@ impl<D: Disk> Solo<D> {
             info,
             cipher: None,
             client: None,
+            admission: cairn_core::event::Admission::default(),
         };
         self.push(self.now, event);
         let tag = self.submit(device, BlockOp::Flush);

@@ -208,6 +208,11 @@ pub enum BlockError {
     /// The volume is going away.
     #[error("the volume is shutting down")]
     ShuttingDown,
+    /// The connection is over for good, for reads too: what its client has cached is not of the volume as it is now.
+    #[error(
+        "the volume was deleted, reverted, salvaged or rewritten by its copy after this connection was opened: connect again"
+    )]
+    Superseded,
 }
 
 /// A device that a frontend's session can serve. Completions come back to the session's driver, by [`Tag`].

@@ -4,7 +4,7 @@
 //! never has to find out with a call that fails.
 
 /// The version of the catalogue's rules in this release.
-pub const RULES: u32 = 13;
+pub const RULES: u32 = 14;
 
 /// Something that engines have from one version of the rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +59,8 @@ pub enum Feature {
     BurstPool,
     /// Volumes with two replicas and a witness.
     Witness,
+    /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
+    Standing,
 }
 
 impl Feature {
@@ -84,6 +86,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
+            Self::Standing => 14,
         }
     }
 }

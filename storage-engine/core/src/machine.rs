@@ -490,18 +490,10 @@ impl Running {
                 info,
                 cipher,
                 client,
-            } => {
-                self.devices.insert(device, spec.group);
-                let context = &self.context;
-                let gateway = self
-                    .gateways
-                    .entry(spec.group)
-                    .or_insert_with(|| Gateway::new(spec, context));
-                gateway.open(&mut self.context, device, info, cipher, client);
-                if let Some(group) = self.groups.get(&gateway.spec.group) {
-                    gateway.leader_changed(&mut self.context, group.leader());
-                }
-            }
+                admission,
+            } => self.open_device(device, spec, |gateway, context| {
+                gateway.open(context, device, info, cipher, client, admission);
+            }),
             Event::CloseDevice(device) => {
                 let Some(group) = self.devices.remove(&device) else {
                     return;
@@ -584,7 +576,7 @@ impl Running {
             Some(group) => {
                 self.dirty.insert(request.group);
                 group.tell_members(&mut self.context, origin, request.revision);
-                group.request(&mut self.context, origin, request.op);
+                group.request(&mut self.context, origin, request.opened, request.op);
             }
             None => self
                 .context
@@ -837,7 +829,7 @@ impl Running {
                 Postponed::Read(read) => self.read_map(read),
                 Postponed::Peer(from, message) => self.peer_message(from, message),
                 Postponed::Request(origin, group, op) => {
-                    self.for_peer(group, |group, context| group.request(context, origin, op));
+                    self.for_peer(group, |group, context| group.request(context, origin, None, op));
                 }
                 Postponed::Stream(group, to) => self.for_peer(group, |group, context| group.resume_stream(context, to)),
                 Postponed::Command(id, command) => self.command(id, command),

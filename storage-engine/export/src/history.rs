@@ -121,7 +121,10 @@ impl History {
                     self.changes.push((index, blocks));
                 }
             }
-            EntryHeader::Command { .. } | EntryHeader::Reservations { .. } | EntryHeader::Elided { .. } => {}
+            EntryHeader::Command { .. }
+            | EntryHeader::Reservations { .. }
+            | EntryHeader::Elided { .. }
+            | EntryHeader::Standing(_) => {}
         }
     }
 

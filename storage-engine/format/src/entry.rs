@@ -12,6 +12,7 @@ use crate::checksum::{self, BlockMismatch};
 use crate::error::FormatError;
 use crate::member::MemberChange;
 use crate::reservations;
+use crate::standing::Standing;
 use crate::wire::Reader;
 
 /// The longest payload of one entry, in blocks (1 MiB). The gateway splits longer requests.
@@ -42,8 +43,9 @@ const OP_RESERVATIONS: u8 = 10;
 const OP_KEEP: u8 = 11;
 const OP_REVERT: u8 = 12;
 const OP_ELIDED: u8 = 13;
+const OP_STANDING: u8 = 14;
 const OPS_KNOWN: &str = "1 write, 2 zero, 3 attach, 4 command, 5 members, 6 resize, 7 snapshot, \
-                         8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert, 13 elided";
+                         8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert, 13 elided, 14 standing";
 /// Flag of [`OP_ZERO`]: keep the range allocated.
 const FLAG_ALLOCATE: u16 = 1;
 /// Of an entry that takes or drops a recovery point. Earlier releases refuse it, instead of spending all snapshot ids.
@@ -155,6 +157,8 @@ pub enum EntryHeader {
         /// Of a fill: the blocks by which it advances the fill position.
         filled: Option<Range<u64>>,
     },
+    /// Raises the bounds of the volume's standing to these. No payload.
+    Standing(Standing),
 }
 
 impl EntryHeader {
@@ -181,6 +185,7 @@ impl EntryHeader {
             | Self::Keep { .. }
             | Self::Revert { .. }
             | Self::Elided { .. }
+            | Self::Standing(_)
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => 0,
         }
@@ -200,6 +205,7 @@ impl EntryHeader {
             | Self::Keep { .. }
             | Self::Revert { .. }
             | Self::Elided { .. }
+            | Self::Standing(_)
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => &[],
         }
@@ -214,6 +220,7 @@ impl EntryHeader {
             Self::Zero { .. } | Self::Attach { .. } => 24,
             Self::Keep { .. } | Self::Revert { .. } | Self::Elided { filled: Some(_) } => 16,
             Self::Elided { filled: None } => 0,
+            Self::Standing(_) => Standing::BYTES,
             Self::Command { block_crcs, .. } => 4 + 4 * block_crcs.len(),
             Self::Reservations { table, .. } => 8 + reservations::encoded_len(table),
             Self::Members { change } => change.encoded_len(),
@@ -291,6 +298,7 @@ impl EntryHeader {
             Self::Keep { snapshot, point } => put_snapshots(buffer, OP_KEEP, [*snapshot, *point]),
             Self::Revert { snapshot, target } => put_snapshots(buffer, OP_REVERT, [*snapshot, *target]),
             Self::Elided { filled } => put_elided(buffer, filled.as_ref()),
+            Self::Standing(standing) => put_standing(buffer, standing),
             Self::Reservations { epoch, table } => {
                 put_op(buffer, OP_RESERVATIONS, 0);
                 buffer.put_u64_le(epoch.0);
@@ -332,6 +340,7 @@ impl EntryHeader {
             View::SnapshotCreate { snapshot } => Self::SnapshotCreate { snapshot },
             View::SnapshotDelete { snapshot } => Self::SnapshotDelete { snapshot },
             View::Elided(filled) => Self::Elided { filled },
+            View::Standing(standing) => Self::Standing(standing),
             View::Keep(snapshot, point) => Self::Keep { snapshot, point },
             View::Revert(snapshot, target) => Self::Revert { snapshot, target },
             View::Fill { lba, skip, crcs } => Self::Fill {
@@ -414,6 +423,7 @@ enum View<'a> {
     Keep(SnapshotId, SnapshotId),
     Revert(SnapshotId, SnapshotId),
     Elided(Option<Range<u64>>),
+    Standing(Standing),
 }
 
 impl<'a> View<'a> {
@@ -464,6 +474,7 @@ impl<'a> View<'a> {
             OP_REVERT => Self::Revert(take_snapshot(&mut reader)?, take_snapshot(&mut reader)?),
             OP_FILL => Self::take_fill(&mut reader)?,
             OP_ELIDED => Self::Elided(take_filled(&mut reader)?),
+            OP_STANDING => Self::Standing(Standing::take(&mut reader)?),
             _ => {
                 let (length, crcs) = take_command(&mut reader)?;
                 Self::Command { length, crcs }
@@ -576,6 +587,11 @@ fn put_resize(buffer: &mut BytesMut, size_blocks: u64) {
     buffer.put_u64_le(size_blocks);
 }
 
+fn put_standing(buffer: &mut BytesMut, standing: &Standing) {
+    put_op(buffer, OP_STANDING, 0);
+    standing.encode_into(buffer);
+}
+
 fn put_elided(buffer: &mut BytesMut, filled: Option<&Range<u64>>) {
     put_op(buffer, OP_ELIDED, 0);
     if let Some(filled) = filled {
@@ -615,7 +631,7 @@ fn take_op(reader: &mut Reader<'_>) -> Result<(u8, u16), FormatError> {
         });
     }
     let op = reader.u8("operation")?;
-    if !(OP_WRITE..=OP_ELIDED).contains(&op) {
+    if !(OP_WRITE..=OP_STANDING).contains(&op) {
         return Err(reader.unknown("operation", u64::from(op), OPS_KNOWN));
     }
     let flags = reader.u16("flags")?;

@@ -24,6 +24,7 @@ pub mod portion;
 mod reservations;
 mod sealed_block;
 pub mod segment;
+pub mod standing;
 pub mod superblock;
 pub mod table;
 pub mod transfer;

@@ -9,6 +9,7 @@ use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Te
 use cairn_api::units::Lba;
 
 use crate::member::Member;
+use crate::standing::{Account, Opened, Standing};
 
 mod catch_up;
 mod decode;
@@ -202,6 +203,13 @@ pub enum GatewayOp {
         /// The table.
         table: Vec<u8>,
     },
+    /// Give an [`Account`] of the volume.
+    Consult {
+        /// The snapshot that is asked about, if any.
+        snapshot: Option<SnapshotId>,
+    },
+    /// Commit these bounds, unless the volume's standing has them already.
+    Record(Standing),
 }
 
 /// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it. Releases that do not know
@@ -217,6 +225,8 @@ pub struct GatewayRequest {
     pub request: u64,
     /// The log index of the members that the gateway knows; 0 for those of the creation. Who knows newer ones says so.
     pub revision: LogIndex,
+    /// When the client's connection was opened, if the leader is to check that. Earlier releases do not parse such a request.
+    pub opened: Option<Opened>,
     /// What to do.
     pub op: GatewayOp,
 }
@@ -241,6 +251,8 @@ pub enum GatewayResult {
     Status(Vec<StatusExtent>),
     /// The table of persistent reservations.
     Reservations(Vec<u8>),
+    /// For [`GatewayOp::Consult`]. It is boxed, because its size would slow every reply.
+    Account(Box<Account>),
     /// Attached under this epoch.
     Attached {
         /// The new epoch.

@@ -16,6 +16,7 @@ use crate::lost::{self, LostReplica};
 use crate::member::{MEMBERS_MAX, Member, has_witness};
 use crate::page::{LeafKey, U48_END};
 use crate::reservations;
+use crate::standing::Standing;
 use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp, put_optional_entry, take_optional_entry};
 use crate::volume_state::VolumeState;
 use crate::wire::Reader;
@@ -37,6 +38,8 @@ const FLAG_WITNESS: u16 = 4;
 const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
 /// Before that count, if the group has a recovery point or a revert. Earlier releases refuse it, instead of misreading those.
 const HISTORY_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
+/// Between those two, if the group has a standing, which follows it. Earlier releases refuse it.
+const STANDING_MARKER: [u8; 4] = [0xfd, 0xff, 0xff, 0xff];
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -101,6 +104,8 @@ pub struct TableGroup {
     pub holder: NodeId,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
+    /// Which catalogues and connections are out of date, if that was ever recorded.
+    pub standing: Option<Standing>,
     /// The last entry that is applied.
     pub applied: EntryId,
     /// What the replica must not forget.
@@ -510,6 +515,10 @@ impl TableGroup {
             buffer.put_slice(&RESERVATIONS_MARKER);
             reservations::put(buffer, &self.reservations);
         }
+        if let Some(standing) = &self.standing {
+            buffer.put_slice(&STANDING_MARKER);
+            standing.encode_into(buffer);
+        }
         if has_history(self.holder, &self.snapshots) {
             buffer.put_slice(&HISTORY_MARKER);
         }
@@ -579,6 +588,7 @@ impl TableGroup {
             voters: take_members(reader)?,
             learners: take_members(reader)?,
             reservations: reservations::take_if(reader.skip_if(&RESERVATIONS_MARKER), reader)?,
+            standing: Standing::take_if(reader.skip_if(&STANDING_MARKER), reader)?,
             snapshots: take_snapshots(reader, holder)?,
             kept: take_list(reader, "count of kept entries", 28, |reader| take_kept(reader, bytes))?,
             cut: None,

@@ -9,6 +9,7 @@ use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
 use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member};
 use crate::reservations;
+use crate::standing::Standing;
 use crate::wire::Reader;
 
 /// The most snapshots that a volume's state can name: with one block of each under one address a reply still fits a frame of
@@ -20,6 +21,8 @@ const FIXED_BYTES: usize = 84 + BASE_BYTES;
 const SNAPSHOT_BYTES: usize = 24;
 /// In the count of snapshots: reservations follow them.
 const HAS_RESERVATIONS: u16 = 1 << 15;
+/// In that count: a standing comes last. Earlier releases refuse it.
+const HAS_STANDING: u16 = 1 << 14;
 
 /// A snapshot that is part of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +48,8 @@ pub struct VolumeState {
     pub holder: NodeId,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
+    /// Which catalogues and connections are out of date, if that was ever recorded.
+    pub standing: Option<Standing>,
     /// The size in blocks; 0 for the meta group, of which only the entry and the members count.
     pub size_blocks: u64,
     /// What it shows where it has nothing, if it is a clone that is not whole yet.
@@ -92,7 +97,8 @@ impl VolumeState {
             [] => 0,
             table => reservations::encoded_len(table),
         };
-        FIXED_BYTES + members + SNAPSHOT_BYTES * self.snapshots.len() + table
+        let standing: usize = if self.standing.is_some() { Standing::BYTES } else { 0 };
+        FIXED_BYTES + members + SNAPSHOT_BYTES * self.snapshots.len() + table + standing
     }
 
     /// # Panics
@@ -122,15 +128,10 @@ impl VolumeState {
             #[allow(clippy::cast_possible_truncation, reason = "asserted above")]
             buffer.put_u8(members.len() as u8);
         }
+        let flags: u16 = HAS_RESERVATIONS * u16::from(!self.reservations.is_empty())
+            + HAS_STANDING * u16::from(self.standing.is_some());
         #[allow(clippy::cast_possible_truncation, reason = "asserted above")]
-        buffer.put_u16_le(
-            self.snapshots.len() as u16
-                | if self.reservations.is_empty() {
-                    0
-                } else {
-                    HAS_RESERVATIONS
-                },
-        );
+        buffer.put_u16_le(self.snapshots.len() as u16 | flags);
         for member in self.voters.iter().chain(&self.learners) {
             member.encode_into(buffer);
         }
@@ -142,6 +143,7 @@ impl VolumeState {
         if !self.reservations.is_empty() {
             reservations::put(buffer, &self.reservations);
         }
+        self.standing.iter().for_each(|standing| standing.encode_into(buffer));
     }
 
     fn are_snapshots_sound(&self) -> bool {
@@ -173,7 +175,7 @@ impl VolumeState {
             return Err(reader.out_of_range("learner count", learners as u64, "at most 16"));
         }
         let flagged: u16 = reader.u16("snapshot count")?;
-        let snapshots = usize::from(flagged & !HAS_RESERVATIONS);
+        let snapshots = usize::from(flagged & !(HAS_RESERVATIONS | HAS_STANDING));
         if snapshots > STATE_SNAPSHOTS_MAX {
             return Err(reader.out_of_range("snapshot count", snapshots as u64, "at most 1,023"));
         }
@@ -195,6 +197,7 @@ impl VolumeState {
             learners,
             snapshots: (0..snapshots).map(take).collect::<Result<_, _>>()?,
             reservations: reservations::take_if(flagged & HAS_RESERVATIONS != 0, reader)?,
+            standing: Standing::take_if(flagged & HAS_STANDING != 0, reader)?,
         };
         if !state.are_snapshots_sound() {
             let expected = "rising indices, none above that of the state";

@@ -133,6 +133,7 @@ impl Streams {
             spec,
             cipher,
             client,
+            admission,
             successor,
         } = opening;
         if let Err(error) = socket::prepare_adopted(&descriptor) {
@@ -176,6 +177,7 @@ impl Streams {
             info,
             cipher,
             client,
+            admission,
         });
     }
 

@@ -31,6 +31,7 @@ use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::Lba;
 use cairn_format::base::Base;
 use cairn_format::peer::GatewayResult;
+use cairn_format::standing::Opened;
 
 use crate::disk::Origin;
 use crate::disk::pager::Unseen;
@@ -46,16 +47,20 @@ pub(crate) enum Query {
         lba: Lba,
         blocks: u32,
         snapshot: Option<SnapshotId>,
+        opened: Option<Opened>,
     },
     Status {
         lba: Lba,
         blocks: u64,
         extents_max: u32,
         snapshot: Option<SnapshotId>,
+        opened: Option<Opened>,
     },
     /// Everything committed so far has been handed to the external state machine.
     Barrier,
     Reservations,
+    /// What the volume is, and whether it has this snapshot.
+    Account(Option<SnapshotId>),
 }
 
 /// A read for which the maps of several groups may be needed: of a clone, or one that waits for leaves that are evicted.

@@ -468,6 +468,7 @@ fn command_result(result: GatewayResult) -> Result<CommandReply, CommandError> {
         | GatewayResult::Read(_)
         | GatewayResult::Status(_)
         | GatewayResult::Reservations(_)
+        | GatewayResult::Account(_)
         | GatewayResult::Attached { .. }
         | GatewayResult::Members { .. } => Ok(CommandReply::Done),
     }

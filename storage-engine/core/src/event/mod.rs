@@ -4,6 +4,7 @@
 //! once, and carries out the effects in order. Group commit lives in that rhythm: everything handed over before one
 //! `poll` may share a frame. A driver that can send meanwhile calls the halves of `poll`, `Core::answer` and `Core::settle`.
 
+mod admission;
 mod attachment;
 mod changes;
 mod decryption;
@@ -31,6 +32,7 @@ use cairn_format::peer::PeerMessage;
 use crate::map::{HeadSpace, SnapshotSpace};
 use crate::membership::{Membership, replica_last};
 
+pub use self::admission::{Admission, Inquiry, Machine, Since, is_superseded};
 pub(crate) use self::attachment::term_of;
 pub use self::attachment::{AttachmentChange, Writer};
 pub use self::changes::{ChangesPart, ChangesRequest};
@@ -45,6 +47,7 @@ pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
 pub use self::write_barrier::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep};
 pub use cairn_format::base::Base;
 pub use cairn_format::member::{Member, MemberChange, MemberKind, Salvage};
+pub use cairn_format::standing::{Account, Opened, Standing};
 
 /// Names a disk operation until its completion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -249,6 +252,15 @@ pub enum Command {
         /// What is asked for.
         change: AttachmentChange,
     },
+    /// Ask a volume's leader, wherever that is. [`CommandError::Busy`] if none has answered in time; a record may be made even so.
+    Inquire {
+        /// The volume, with its members.
+        spec: GroupSpec,
+        /// What is asked.
+        inquiry: Inquiry,
+        /// For how long a leader is looked for.
+        timeout: Duration,
+    },
     /// Open the disk for writing: the answer to [`Report::AsksToOpen`].
     Open,
     /// Hand every leadership to another member, and refuse new ones; replies when none is left.
@@ -330,6 +342,8 @@ pub enum CommandReply {
     Committed(LogIndex),
     /// The volume was handed over, under this epoch.
     Attached(Epoch),
+    /// For [`Inquiry::Account`].
+    Account(Account),
     /// The local groups.
     Groups(Vec<GroupStatus>),
     /// For [`Command::CountGroups`] and [`RepairStep::Supply`].
@@ -593,6 +607,8 @@ pub enum Event {
         cipher: Option<Arc<VolumeCipher>>,
         /// Who uses it, if it named itself: then the volume was handed to it before ([`Command::Attach`]).
         client: Option<ClientId>,
+        /// Where its connection comes from, and since when.
+        admission: Admission,
     },
     /// The frontend is gone; replies to its outstanding requests are dropped.
     CloseDevice(DeviceId),

@@ -2,7 +2,7 @@
 //!
 //! # Who holds a volume
 //! All anonymous clients of a node count as one holder, the node. Their gateway attaches the volume on their first write, and detaches
-//! it when the last of them disconnects.
+//! it when the last of them disconnects. It lets one machine of them write at a time ([`super::connection`]).
 //!
 //! A named client ([`ClientId`]) is a separate holder in each of its generations. The control plane hands it the volume with a
 //! committed entry ([`AttachmentChange`]), and its gateway only ever *renews* that attachment. Once the volume is handed to the next generation
@@ -25,7 +25,7 @@ use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 
 use super::{Device, Gateway, Part, PartKind, SentRequest};
 use crate::disk::DiskContext;
-use crate::event::{AttachmentChange, DeviceId, term_of};
+use crate::event::{AttachmentChange, DeviceId, Member, Opened, term_of};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
@@ -60,6 +60,8 @@ pub(super) struct Attachment {
     is_renewal: bool,
     /// The request for it that is under way.
     asked: Option<SentRequest>,
+    /// The connection on whose behalf it was last asked for, unless that was a renewal.
+    asked_for: Option<Opened>,
     giving_back: Option<GivingBack>,
     /// Since when another node's hold has been in the way.
     busy_since: Option<Timestamp>,
@@ -75,6 +77,7 @@ impl Attachment {
             // What was handed to a client can only be renewed.
             is_renewal: ClientId::of_holder(holder).is_some(),
             asked: None,
+            asked_for: None,
             giving_back: None,
             busy_since: None,
             not_before: Timestamp::default(),
@@ -168,7 +171,13 @@ impl Gateway {
             mode,
             requester: holder,
         };
-        self.attachment.asked = self.send(context, op);
+        let first: Option<&Part> = self.parts.values().find(|part| part.needs_attachment(context.seeded));
+        let opened: Option<Opened> = first
+            .filter(|_| mode == AttachMode::Take)
+            .and_then(|part| self.opened_of(part));
+        let to: Option<Member> = self.target(context);
+        self.attachment.asked_for = opened;
+        self.attachment.asked = to.and_then(|to| self.send_to(context, to, opened, op, 0));
     }
 
     pub(super) fn attachment_reply(&mut self, context: &mut DiskContext, request: u64, result: GatewayResult) {
@@ -190,12 +199,14 @@ impl Gateway {
             GatewayResult::NotLeader { leader } => self.note_hint(context, asked.to, leader),
             GatewayResult::Failed(BlockError::Busy { holder }) => self.busy(context, &holder),
             GatewayResult::Failed(BlockError::Fenced { current }) => self.fence(context, Epoch(current)),
+            GatewayResult::Failed(BlockError::Superseded) => self.supersede_writers(context, self.attachment.asked_for),
             GatewayResult::Failed(error) => self.fail_writes(context, &error),
             GatewayResult::Retry
             | GatewayResult::Done
             | GatewayResult::Read(_)
             | GatewayResult::Status(_)
             | GatewayResult::Reservations(_)
+            | GatewayResult::Account(_)
             | GatewayResult::Members { .. } => self.pause(context),
         }
     }
@@ -208,6 +219,7 @@ impl Gateway {
             return;
         }
         self.attachment.busy_since = None;
+        self.withdraw_claims(context);
         self.fail_writes(
             context,
             &BlockError::Busy {
@@ -302,7 +314,7 @@ impl Gateway {
         if let Some(current) = device.fenced {
             return Err(BlockError::Fenced { current: current.get() });
         }
-        let (holder, is_seated) = (device.holder, device.is_seated);
+        let (holder, is_seated, machine) = (device.holder, device.is_seated, device.admission.machine);
         if holder != self.attachment.holder {
             if self.keeps_out(holder) {
                 let holder = self.attachment.holder.to_string();
@@ -321,7 +333,9 @@ impl Gateway {
             let holder = holder.to_string();
             return Err(BlockError::Busy { holder });
         }
-        peers.into_iter().for_each(|device| device.is_seated = true);
+        for device in peers {
+            device.is_seated = device.admission.machine == machine;
+        }
         Ok(())
     }
 

@@ -106,7 +106,7 @@ impl Gateway {
                 return;
             }
             let source: Option<Member> = self.source(context);
-            let Some(sent) = source.and_then(|to| self.send_to(context, to, op, BACKGROUND_REQUEST)) else {
+            let Some(sent) = source.and_then(|to| self.send_to(context, to, None, op, BACKGROUND_REQUEST)) else {
                 return;
             };
             self.background.unsent.pop_front();

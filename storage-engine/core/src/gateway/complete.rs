@@ -50,6 +50,10 @@ impl Gateway {
                     self.attachment.doubt();
                 }
             }
+            GatewayResult::Failed(BlockError::Superseded) => {
+                self.supersede(self.parts.get(part).and_then(|part| self.opened_of(part)));
+                self.end_part(context, part, result);
+            }
             result => {
                 if let Some(sent) = sent {
                     self.note_answer(context, sent, &result);
@@ -111,6 +115,7 @@ impl Gateway {
             GatewayResult::Done
             | GatewayResult::NotLeader { .. }
             | GatewayResult::Members { .. }
+            | GatewayResult::Account(_)
             | GatewayResult::Retry => {}
         }
         if operation.missing > 0 {

@@ -14,8 +14,8 @@ use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 
-use super::Gateway;
 use super::limit::Held;
+use super::{Device, Gateway};
 use crate::disk::lookups::Lookup;
 use crate::disk::{DiskContext, ReadPurpose, blocks_match};
 use crate::event::{DeviceId, Effect, ReadRange};
@@ -43,6 +43,14 @@ pub(super) struct RunRead {
     verified: Option<Bytes>,
 }
 
+impl Device {
+    /// The normal path reads snapshots, and refuses a connection of an earlier history.
+    #[inline]
+    fn may_read_directly(&self, group: &Group) -> bool {
+        self.info.snapshot.is_none() && !group.supersedes(self.opened())
+    }
+}
+
 impl Gateway {
     /// Begins a request the short way, if that is possible.
     pub(super) fn read_directly(&mut self, context: &mut DiskContext, group: &Group, request: &Held) -> Option<()> {
@@ -57,7 +65,7 @@ impl Gateway {
         };
         let is_simple: bool =
             length <= BYTES_MAX && length.is_multiple_of(BLOCK_SIZE) && offset.is_multiple_of(BLOCK_BYTES);
-        if !is_simple || !self.is_led_here() || self.devices.get(&device)?.info.snapshot.is_some() {
+        if !is_simple || !self.is_led_here() || !self.devices.get(&device)?.may_read_directly(group) {
             return None;
         }
         let request: u64 = self.request_last + 1;
@@ -106,7 +114,12 @@ impl Gateway {
         let Some(read) = self.direct.get_mut(request) else {
             return false;
         };
-        match locate(context, group, read.offset, read.length, page.as_ref()) {
+        let may_read = |_: &Located| {
+            self.devices
+                .get(&read.device)
+                .is_some_and(|own| own.may_read_directly(group))
+        };
+        match locate(context, group, read.offset, read.length, page.as_ref()).filter(may_read) {
             Some(Located::Data(block, crcs)) => {
                 read.crcs = crcs;
                 read_blocks(context, self.spec.group, request, block, read.length);

@@ -35,7 +35,9 @@ mod attachment;
 mod background;
 mod cipher;
 mod complete;
+mod connection;
 mod direct;
+mod inquiry;
 mod limit;
 mod plan;
 mod probe;
@@ -58,7 +60,9 @@ use cairn_crypto::VolumeCipher;
 use cairn_format::peer::{BACKGROUND_REQUEST, BlockPiece, GatewayReply, GatewayResult};
 
 use crate::disk::DiskContext;
-use crate::event::{AttachmentChange, CommandId, DeviceId, Effect, GroupSpec, Member, Report, Writer};
+use crate::event::{
+    Admission, AttachmentChange, CommandId, DeviceId, Effect, GroupSpec, Member, Opened, Report, Since, Writer,
+};
 use crate::group::Group;
 use crate::mutation::{Seeded, mutated};
 use crate::ring::Ring;
@@ -84,12 +88,22 @@ struct Device {
     fenced: Option<Epoch>,
     /// It may write although the volume was taken away from here before.
     is_seated: bool,
+    admission: Admission,
+    /// It is older than the volume's present content: it may do nothing any more ([`connection`]).
+    is_superseded: bool,
+    /// Its client has no name, and its machine was not let write yet.
+    needs_claim: bool,
 }
 
 impl Device {
     /// Whether it has the volume as it is, and was not fenced.
     const fn may_write(&self) -> bool {
-        self.fenced.is_none() && self.info.snapshot.is_none()
+        self.fenced.is_none() && self.has_volume()
+    }
+
+    /// Whether it has the volume as it is: neither a snapshot, nor an earlier history.
+    const fn has_volume(&self) -> bool {
+        self.info.snapshot.is_none() && !self.is_superseded
     }
 }
 
@@ -110,6 +124,8 @@ struct Operation {
     granted: Option<Epoch>,
     /// What is read: a snapshot, or the volume as it is.
     snapshot: Option<SnapshotId>,
+    /// When its connection was opened, if the leader checks that.
+    opened: Option<Opened>,
     /// It is a read that gives way to clients.
     is_background: bool,
     since: Timestamp,
@@ -187,6 +203,9 @@ pub(crate) struct Gateway {
     background: background::Background,
     attachment: Attachment,
     takeover: takeover::Takeover,
+    inquiries: inquiry::Inquiries,
+    /// Requests that wait for their connection's history, or for another machine to leave ([`connection`]). They have no locks.
+    deferred: Vec<Held>,
     /// The volume was taken away from here by force: unnamed clients are told apart from then on ([`attachment`]).
     is_guarded: bool,
     seal: Seal,
@@ -218,6 +237,8 @@ impl Gateway {
             background: background::Background::default(),
             attachment: Attachment::of(context.config.node),
             takeover: takeover::Takeover::default(),
+            inquiries: inquiry::Inquiries::default(),
+            deferred: Vec::new(),
             is_guarded: false,
             seal: Seal::new(None, context),
         }
@@ -235,6 +256,7 @@ impl Gateway {
         info: DeviceInfo,
         cipher: Option<Arc<VolumeCipher>>,
         client: Option<ClientId>,
+        admission: Admission,
     ) {
         if info.snapshot.is_none() {
             self.update_size(info.size_bytes);
@@ -254,8 +276,14 @@ impl Gateway {
             sharer,
             fenced: None,
             is_seated: false,
+            admission,
+            is_superseded: false,
+            needs_claim: client.is_none(),
         };
         self.devices.insert(device, state);
+        if matches!(admission.since, Since::Found(_)) {
+            self.inquiries.ask_for(device);
+        }
         if client.is_some() && !holder.is_nil() {
             self.welcome(context, holder);
         }
@@ -267,11 +295,14 @@ impl Gateway {
         self.devices.remove(&device);
         self.limiter.forget(device);
         self.takeover.forget(device);
+        self.inquiries.forget(device);
+        self.deferred.retain(|held| held.device != device);
         if !self.attachment.was_granted() && !mutated!(context.seeded, WritesOutliveClient) {
             let is_left = |operation: &Operation| matches!(operation.client, Client::Device(of, _) if of == device);
             self.fail_writes_of(context, &BlockError::ShuttingDown, is_left);
             self.pump(context);
         }
+        self.resume_deferred(context);
         self.detach_if_unused(context);
     }
 
@@ -282,17 +313,20 @@ impl Gateway {
 
     /// Whether nothing needs the gateway any more.
     pub(crate) fn is_idle(&self) -> bool {
-        self.devices.is_empty() && self.operations.is_empty() && self.attachment.is_detached()
+        self.devices.is_empty()
+            && self.operations.is_empty()
+            && self.attachment.is_detached()
+            && self.inquiries.is_empty()
     }
 
     /// Whether a frontend has the volume as it is: who reads a snapshot holds nothing, and keeps nobody from writing.
     fn serves_volume(&self) -> bool {
-        self.devices.values().any(|device| device.info.snapshot.is_none())
+        self.devices.values().any(Device::has_volume)
     }
 
     /// Operations that have not ended.
     pub(crate) fn operations(&self) -> usize {
-        self.operations.len() + self.direct.len() + self.limiter.waiting()
+        self.operations.len() + self.direct.len() + self.limiter.waiting() + self.deferred.len()
     }
 
     /// For how long the oldest request of a client has been under way.
@@ -303,7 +337,8 @@ impl Gateway {
         let started = oldest
             .map(|operation| operation.started)
             .into_iter()
-            .chain(self.takeover.oldest());
+            .chain(self.takeover.oldest())
+            .chain(self.deferred.first().map(|held| held.since));
         started.min().map_or(Duration::ZERO, |started| now.since(started))
     }
 
@@ -322,7 +357,10 @@ impl Gateway {
 
     /// Whether it may need time to pass before the next ordinary tick.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.limiter.waiting() > 0 || !self.unsent.is_empty() || self.attachment.next_deadline().is_some()
+        self.limiter.waiting() > 0
+            || !self.unsent.is_empty()
+            || self.attachment.next_deadline().is_some()
+            || self.inquiries.has_unsent()
     }
 
     /// Lets those go that may.
@@ -383,6 +421,10 @@ impl Gateway {
             reply_now(context, client, Err(BlockError::ShuttingDown));
             return None;
         };
+        if state.lacks_history() {
+            self.defer_or_refuse(context, request);
+            return None;
+        }
         let size_bytes = match state.info.snapshot {
             None => self.size_bytes,
             Some(_) => state.info.size_bytes,
@@ -395,6 +437,11 @@ impl Gateway {
             self.hold(context, request);
             return None;
         }
+        let request: Held = match op.needs_attachment() && state.needs_claim && state.fenced.is_none() {
+            true => self.claim_for_machine(context, request)?,
+            false => request,
+        };
+        let op: &BlockOp = &request.op;
         if op.needs_attachment()
             && let Err(error) = self.admit_writer(context, device)
         {
@@ -416,9 +463,10 @@ impl Gateway {
         let is_background: bool = snapshot.is_some()
             && device.is_some_and(|device| device.info.background)
             && matches!(request.op, BlockOp::Read { .. });
+        let opened: Option<Opened> = device.and_then(Device::opened);
         let operation = self.register(context, request.since, client, request.op, None);
         if let Some(state) = self.operations.get_mut(operation) {
-            (state.snapshot, state.is_background) = (snapshot, is_background);
+            (state.snapshot, state.opened, state.is_background) = (snapshot, opened, is_background);
         }
         match self.lock_range(operation) {
             Some(range) if !mutated!(context.seeded, OverlapsUnlocked) && !self.locks.lock(operation, range) => {}
@@ -449,6 +497,7 @@ impl Gateway {
             change,
             granted: None,
             snapshot: None,
+            opened: None,
             is_background: false,
             since,
             started: context.now,
@@ -585,6 +634,8 @@ impl Gateway {
             self.attachment_reply(context, reply.request, reply.result);
         } else if let Some(part) = self.requests.answered(reply.request, context.now) {
             self.part_reply(context, part, reply.result);
+        } else {
+            self.inquiry_reply(context, reply.request, reply.result);
         }
         self.pump(context);
         self.detach_if_unused(context);
@@ -597,6 +648,8 @@ impl Gateway {
         self.check_timeouts(context);
         self.check_background(context);
         self.check_takeover(context);
+        self.check_inquiries(context);
+        self.resume_deferred(context);
         self.keep_alive(context);
         self.prefer_local_leader(context);
         self.pump(context);

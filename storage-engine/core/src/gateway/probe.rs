@@ -135,6 +135,7 @@ impl Gateway {
         let requests = self.parts.values().filter_map(|part| part.sent);
         let is_waiting: bool = requests
             .chain(self.attachment.asked())
+            .chain(self.inquiries.sent())
             .any(|sent| now.since(sent.at) > PROBE_AFTER);
         let holds: bool = self.attachment.epoch().is_some() && self.serves_volume();
         if is_waiting

@@ -13,7 +13,7 @@ use super::retry::RETRY_PAUSE;
 use super::window::Payload;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
 use crate::disk::DiskContext;
-use crate::event::{AttachmentChange, Member};
+use crate::event::{AttachmentChange, Member, Opened};
 use crate::membership::generation_of;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -51,6 +51,9 @@ impl Gateway {
         self.send_parts(context);
         if self.background.is_active() {
             self.send_background(context);
+        }
+        if !self.inquiries.is_empty() {
+            self.send_inquiries(context);
         }
         if !self.unsent.is_empty() {
             context.tallies.gateway_waits(self.spec.group);
@@ -91,7 +94,7 @@ impl Gateway {
                 continue;
             }
             let op = operation_for(&state.piece, epoch.unwrap_or_default());
-            let Some(sent) = self.send_to(context, to, op, 0) else {
+            let Some(sent) = self.send_to(context, to, self.opened_of(state), op, 0) else {
                 break;
             };
             self.unsent.remove(part);
@@ -105,7 +108,7 @@ impl Gateway {
     /// Sends a request to the leader, or to the member that is guessed to be; `None` if none can be reached now.
     pub(super) fn send(&mut self, context: &mut DiskContext, op: GatewayOp) -> Option<SentRequest> {
         let to: Member = self.target(context)?;
-        self.send_to(context, to, op, 0)
+        self.send_to(context, to, None, op, 0)
     }
 
     /// Sends a request to this member, with these flags in its number.
@@ -113,6 +116,7 @@ impl Gateway {
         &mut self,
         context: &mut DiskContext,
         to: Member,
+        opened: Option<Opened>,
         op: GatewayOp,
         flags: u64,
     ) -> Option<SentRequest> {
@@ -122,6 +126,7 @@ impl Gateway {
             group: self.spec.group,
             request: self.request_last | flags,
             revision: self.revision,
+            opened,
             op,
         };
         if disk == context.config.disk {
@@ -139,7 +144,7 @@ impl Gateway {
     }
 
     /// The member to ask: the leader if known and reachable, else the next guess.
-    fn target(&mut self, context: &DiskContext) -> Option<Member> {
+    pub(super) fn target(&mut self, context: &DiskContext) -> Option<Member> {
         let is_reachable = |disk: DiskId| disk == context.config.disk || context.links.is_up(disk);
         let members = &self.voters;
         if let Some(leader) = self.route.leader {
@@ -180,6 +185,7 @@ impl Gateway {
                 | GatewayResult::Read(_)
                 | GatewayResult::Status(_)
                 | GatewayResult::Reservations(_)
+                | GatewayResult::Account(_)
                 | GatewayResult::Attached { .. }
         );
         if is_done {
@@ -234,6 +240,7 @@ impl Gateway {
         }
         self.attachment.link_lost(disk);
         self.background.recall(disk);
+        self.inquiries.recall(disk);
         self.pump(context);
     }
 
@@ -257,6 +264,10 @@ impl Gateway {
 
     pub(super) fn pause(&mut self, context: &DiskContext) {
         self.route.not_before = context.now.after(RETRY_PAUSE);
+    }
+
+    pub(super) fn is_paused(&self, context: &DiskContext) -> bool {
+        context.now < self.route.not_before
     }
 
     /// What was sent is in doubt: everything is sent again, writes under a new epoch.
@@ -318,6 +329,19 @@ impl Gateway {
             Some(_) => context.now.since(sent.at) > GUESS_TIMEOUT,
             None => self.probe.waited(context, sent.disk, sent.at) > GUESS_TIMEOUT,
         }
+    }
+
+    /// Whether a request that belongs to no part is late. Another member is asked next, if so.
+    pub(super) fn abandons(&mut self, context: &DiskContext, sent: SentRequest) -> bool {
+        let timeout: Duration = self.probe.request_timeout(context);
+        let is_late: bool = self.is_late(context, &sent, self.route.leader, sent.at, timeout);
+        if is_late {
+            if self.is_leader(sent.to) {
+                self.note_timeout(context);
+            }
+            self.give_up_on(sent.to);
+        }
+        is_late
     }
 
     pub(super) fn check_timeouts(&mut self, context: &mut DiskContext) {
@@ -432,6 +456,7 @@ impl Gateway {
             group: self.spec.group,
             request: NO_REPLY,
             revision: self.revision,
+            opened: None,
             op,
         };
         if disk == context.config.disk {
@@ -451,6 +476,7 @@ impl Gateway {
         // A part that is due already waits for a window, and must not hide a later retry.
         sends
             .chain(self.attachment.next_deadline())
+            .chain(self.inquiries.has_unsent().then_some(self.route.not_before))
             .filter(|deadline| *deadline > now)
             .min()
     }

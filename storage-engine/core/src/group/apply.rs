@@ -14,6 +14,7 @@ use cairn_api::units::Lba;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::member::MemberChange;
 use cairn_format::peer::GatewayResult;
+use cairn_format::standing::Standing;
 use raft::eraftpb::Entry;
 
 use super::message::header_of;
@@ -49,6 +50,9 @@ pub(crate) enum ApplyOutcome {
     Spent,
 }
 
+/// A volume's table of reservations, and its standing.
+pub(crate) type Records<'a> = (&'a mut Vec<u8>, &'a mut Option<Standing>);
+
 /// Applies the entry at `index` to a volume's state; `payload_block` is where its payload lies on this disk.
 pub(crate) fn apply_header(
     header: &EntryHeader,
@@ -56,7 +60,7 @@ pub(crate) fn apply_header(
     payload_block: u64,
     map: &mut BlockMap,
     (epoch, holder): (&mut Epoch, &mut NodeId),
-    reservations: &mut Vec<u8>,
+    (reservations, standing): Records<'_>,
     seeded: Seeded,
 ) -> ApplyOutcome {
     if header.epoch().is_some_and(|own| own != *epoch) && !mutated!(seeded, EpochUnchecked) {
@@ -103,19 +107,12 @@ pub(crate) fn apply_header(
             }
             ApplyOutcome::Members(*change)
         }
-        EntryHeader::Resize { size_blocks } => {
-            // Never smaller, and never a volume out of the meta group: one that was repeated, or overtaken by a larger one,
-            // has no effect on any replica.
-            let is_larger = *size_blocks > map.size_blocks() || mutated!(seeded, ResizesAsToldOnly);
-            if is_larger && map.size_blocks() > 0 {
-                map.grow(*size_blocks);
-            }
-            ApplyOutcome::Done
-        }
+        EntryHeader::Resize { size_blocks } => apply_resize(*size_blocks, map, seeded),
         EntryHeader::SnapshotCreate { .. }
         | EntryHeader::SnapshotDelete { .. }
         | EntryHeader::Keep { .. }
-        | EntryHeader::Revert { .. } => history::apply(header, index, map, (epoch, holder)),
+        | EntryHeader::Revert { .. } => history::apply(header, index, map, (epoch, holder), standing),
+        EntryHeader::Standing(bounds) => apply_standing(*bounds, standing),
         EntryHeader::Fill { lba, skip, block_crcs } => {
             map.note_fill(index);
             match map.fill_from_base(*lba, *skip, DiskBlock(payload_block), block_crcs) {
@@ -125,6 +122,21 @@ pub(crate) fn apply_header(
         }
         EntryHeader::Elided { filled } => apply_elided(filled.as_ref(), map),
     }
+}
+
+/// Never smaller, and never a volume out of the meta group: one that was repeated, or overtaken by a larger one, has no effect on any
+/// replica.
+fn apply_resize(size_blocks: u64, map: &mut BlockMap, seeded: Seeded) -> ApplyOutcome {
+    let is_larger: bool = size_blocks > map.size_blocks() || mutated!(seeded, ResizesAsToldOnly);
+    if is_larger && map.size_blocks() > 0 {
+        map.grow(size_blocks);
+    }
+    ApplyOutcome::Done
+}
+
+fn apply_standing(bounds: Standing, standing: &mut Option<Standing>) -> ApplyOutcome {
+    *standing = Some(standing.unwrap_or_default().raised_to(bounds));
+    ApplyOutcome::Done
 }
 
 fn apply_elided(filled: Option<&Range<u64>>, map: &mut BlockMap) -> ApplyOutcome {
@@ -336,14 +348,14 @@ impl Group {
             }
         };
         let (holder_before, allocated_before): (NodeId, u64) = (self.attachment.holder(), self.map.allocated_blocks());
-        let (ownership, reservations) = self.attachment.replicated_mut();
+        let (ownership, records) = self.attachment.replicated_mut();
         let outcome = apply_header(
             &header,
             LogIndex(entry.index),
             payload_block,
             &mut self.map,
             ownership,
-            reservations,
+            records,
             context.seeded,
         );
         if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {

@@ -7,9 +7,11 @@ use cairn_api::history::is_rewriting;
 use cairn_api::ids::{DiskId, Epoch, NodeId, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{AttachMode, GatewayResult};
+use cairn_format::standing::Standing;
 use cairn_format::volume_state::VolumeState;
 
 use super::Group;
+use super::apply::Records;
 use crate::disk::{DiskContext, Origin};
 use crate::event::term_of;
 use crate::mutation::mutated;
@@ -20,17 +22,26 @@ pub(super) struct Attachment {
     holder: NodeId,
     /// The table of persistent reservations, which only frontends interpret.
     reservations: Vec<u8>,
+    /// Which connections are out of date ([`super::standing`]).
+    standing: Option<Standing>,
     holder_heard: Timestamp,
     /// The gateway through which the holder uses the volume, if it was heard from since this replica leads.
     holder_at: Option<Origin>,
 }
 
 impl Attachment {
-    pub(super) const fn new(epoch: Epoch, holder: NodeId, reservations: Vec<u8>, now: Timestamp) -> Self {
+    pub(super) const fn new(
+        epoch: Epoch,
+        holder: NodeId,
+        reservations: Vec<u8>,
+        standing: Option<Standing>,
+        now: Timestamp,
+    ) -> Self {
         Self {
             epoch,
             holder,
             reservations,
+            standing,
             holder_heard: now,
             holder_at: None,
         }
@@ -48,13 +59,20 @@ impl Attachment {
         &self.reservations
     }
 
+    pub(super) const fn standing(&self) -> Option<Standing> {
+        self.standing
+    }
+
     /// The fields that a committed entry may change. Recovery applies entries with the same code, before there is a group.
-    pub(super) const fn replicated_mut(&mut self) -> ((&mut Epoch, &mut NodeId), &mut Vec<u8>) {
-        ((&mut self.epoch, &mut self.holder), &mut self.reservations)
+    pub(super) const fn replicated_mut(&mut self) -> ((&mut Epoch, &mut NodeId), Records<'_>) {
+        (
+            (&mut self.epoch, &mut self.holder),
+            (&mut self.reservations, &mut self.standing),
+        )
     }
 
     pub(super) fn install(&mut self, state: &VolumeState) {
-        (self.epoch, self.holder) = (state.epoch, state.holder);
+        (self.epoch, self.holder, self.standing) = (state.epoch, state.holder, state.standing);
         self.reservations.clone_from(&state.reservations);
     }
 

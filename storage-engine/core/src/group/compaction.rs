@@ -70,6 +70,7 @@ impl Group {
             epoch: Epoch(0),
             holder: NodeId::NIL,
             reservations: Vec::new(),
+            standing: None,
             size_blocks: 0,
             base: None,
             filled_blocks: 0,

@@ -7,6 +7,7 @@ use cairn_api::history::Revert;
 use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
+use cairn_format::standing::Standing;
 
 use super::{ApplyOutcome, Group};
 use crate::disk::{DiskContext, Origin};
@@ -28,6 +29,7 @@ pub(super) fn apply(
     index: LogIndex,
     map: &mut BlockMap,
     (epoch, holder): (&mut Epoch, &mut NodeId),
+    standing: &mut Option<Standing>,
 ) -> ApplyOutcome {
     let made: Option<LogIndex> = match *header {
         _ if must_wait(header, map, *holder) => return ApplyOutcome::Void,
@@ -42,6 +44,9 @@ pub(super) fn apply(
             match map.index_of(target).filter(|_| holder.is_nil() && map.base().is_none()) {
                 Some(target) => {
                     (*epoch, *holder) = (epoch.next(), Revert { target, begun: index }.to_holder());
+                    if let Some(standing) = standing {
+                        standing.rewritten_at = *epoch;
+                    }
                     map.create_snapshot(snapshot, index)
                 }
                 None => spend(map, snapshot),

@@ -42,6 +42,7 @@ mod revert;
 mod salvage;
 mod snapshot;
 mod sole_voter;
+mod standing;
 mod status;
 mod storage;
 mod table;
@@ -54,6 +55,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use cairn_format::entry::EntryId;
+use cairn_format::standing::Standing;
 use raft::{Config, RawNode, StateRole};
 
 use crate::disk::DiskContext;
@@ -139,6 +141,7 @@ pub(crate) struct Recovered {
     pub(crate) epoch: Epoch,
     pub(crate) holder: NodeId,
     pub(crate) reservations: Vec<u8>,
+    pub(crate) standing: Option<Standing>,
     pub(crate) applied: u64,
     pub(crate) applied_term: u64,
     /// The last index that the checkpoint at which recovery began had applied; the base without one.
@@ -174,6 +177,7 @@ impl Recovered {
             epoch: Epoch(0),
             holder: NodeId::NIL,
             reservations: Vec::new(),
+            standing: None,
             applied: BASE,
             applied_term: BASE,
             checkpointed: BASE,
@@ -243,7 +247,13 @@ impl Group {
             catch_up: catch_up::CatchUp::new(found.floor),
             witnessing: witness::Witnessing::default(),
             map: with_seeded_faults(found.map, context),
-            attachment: attachment::Attachment::new(found.epoch, found.holder, found.reservations, context.now),
+            attachment: attachment::Attachment::new(
+                found.epoch,
+                found.holder,
+                found.reservations,
+                found.standing,
+                context.now,
+            ),
             admission: admission::Admission::default(),
             reads: read::Reads::default(),
             write_barrier: None,

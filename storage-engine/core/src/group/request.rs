@@ -8,6 +8,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, LBA_END_MAX};
 use cairn_format::peer::{GatewayOp, GatewayResult};
+use cairn_format::standing::Opened;
 
 use super::Group;
 use crate::disk::base::Query;
@@ -34,20 +35,29 @@ impl Group {
         }
     }
 
-    /// Serves a gateway's request.
-    pub(crate) fn request(&mut self, context: &mut DiskContext, origin: Origin, op: GatewayOp) {
+    /// Serves a gateway's request, which is of a client's connection if that says when it was `opened`.
+    pub(crate) fn request(&mut self, context: &mut DiskContext, origin: Origin, opened: Option<Opened>, op: GatewayOp) {
         self.wake_for_request(context, &op);
-        if let Err(error) = self.check_range(&op) {
+        if let Some(refusal) = self.refuse_request(opened, &op) {
             // Only a leader's word counts: the volume may have grown in a part of the log that is not applied here. Even a
             // leader may not have heard of that; its gateway asks again if it knows of a larger size.
-            if matches!(error, BlockError::OutOfRange { .. }) && !self.is_leader() {
+            if matches!(refusal, GatewayResult::Failed(BlockError::OutOfRange { .. })) && !self.is_leader() {
                 return self.refuse_not_leading(context, origin);
             }
-            return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
+            return context.reply(self.spec.group, origin, refusal);
         }
         match op {
             GatewayOp::Read { lba, blocks, snapshot } => {
-                self.query(context, origin, Query::Blocks { lba, blocks, snapshot });
+                self.query(
+                    context,
+                    origin,
+                    Query::Blocks {
+                        lba,
+                        blocks,
+                        snapshot,
+                        opened,
+                    },
+                );
             }
             GatewayOp::Status {
                 lba,
@@ -55,20 +65,26 @@ impl Group {
                 extents_max,
                 snapshot,
             } => {
-                let query = Query::Status {
-                    lba,
-                    blocks,
-                    extents_max,
-                    snapshot,
-                };
-                self.query(context, origin, query);
+                self.query(
+                    context,
+                    origin,
+                    Query::Status {
+                        lba,
+                        blocks,
+                        extents_max,
+                        snapshot,
+                        opened,
+                    },
+                );
             }
             GatewayOp::Write {
                 epoch,
                 lba,
                 block_crcs,
                 payload,
-            } => self.write_or_delay(context, origin, EntryHeader::Write { epoch, lba, block_crcs }, payload),
+            } => {
+                self.write_or_delay(context, origin, EntryHeader::Write { epoch, lba, block_crcs }, payload);
+            }
             GatewayOp::Zero {
                 epoch,
                 lba,
@@ -83,6 +99,12 @@ impl Group {
                 };
                 self.write(context, origin, &header, Bytes::new());
             }
+            op => self.request_without_blocks(context, origin, op),
+        }
+    }
+
+    fn request_without_blocks(&mut self, context: &mut DiskContext, origin: Origin, op: GatewayOp) {
+        match op {
             GatewayOp::ReadReservations => self.query(context, origin, Query::Reservations),
             GatewayOp::WriteReservations { epoch, table } => {
                 self.write(
@@ -100,6 +122,21 @@ impl Group {
             GatewayOp::Detach { epoch } => self.detach(context, origin, epoch),
             GatewayOp::KeepAlive { epoch } => self.keep_alive(context, origin, epoch),
             GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
+            GatewayOp::Consult { snapshot } => self.query(context, origin, Query::Account(snapshot)),
+            GatewayOp::Record(bounds) => self.record(context, origin, bounds),
+            GatewayOp::Read { .. } | GatewayOp::Status { .. } | GatewayOp::Write { .. } | GatewayOp::Zero { .. } => {
+                unreachable!("the caller serves requests for blocks")
+            }
+        }
+    }
+
+    /// A read's connection is checked later, with the map that answers it.
+    #[inline]
+    fn refuse_request(&self, opened: Option<Opened>, op: &GatewayOp) -> Option<GatewayResult> {
+        match (self.check_range(op), op) {
+            (Err(error), _) => Some(GatewayResult::Failed(error)),
+            (Ok(()), GatewayOp::Read { .. } | GatewayOp::Status { .. }) => None,
+            (Ok(()), _) => self.refuse_connection(opened),
         }
     }
 
@@ -149,6 +186,8 @@ impl Group {
             GatewayOp::Attach { .. }
             | GatewayOp::Detach { .. }
             | GatewayOp::KeepAlive { .. }
+            | GatewayOp::Consult { .. }
+            | GatewayOp::Record(_)
             | GatewayOp::ReadReservations
             | GatewayOp::WriteReservations { .. }
             | GatewayOp::TransferLeader { .. } => return Ok(()),

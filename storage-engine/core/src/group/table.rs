@@ -42,6 +42,7 @@ impl Group {
             epoch: self.attachment.epoch(),
             holder: self.attachment.holder(),
             reservations: self.attachment.reservations().to_vec(),
+            standing: self.attachment.standing(),
             applied: EntryId {
                 index: LogIndex(self.applied.index()),
                 term: Term(self.applied.term()),
@@ -264,6 +265,7 @@ impl Recovered {
             epoch: table.epoch,
             holder: table.holder,
             reservations: table.reservations.clone(),
+            standing: table.standing,
             applied: table.applied.index.get(),
             applied_term: table.applied.term.get(),
             checkpointed: table.applied.index.get(),

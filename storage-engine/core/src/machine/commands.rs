@@ -2,6 +2,7 @@
 //! gateway or the disk.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, Term};
 use cairn_format::peer::CatchUpOffer;
@@ -13,7 +14,7 @@ use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
     AttachmentChange, ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Report, ScrubRequest,
 };
-use crate::event::{HistoryStep, Member, RebuildLimit};
+use crate::event::{DeviceId, HistoryStep, Inquiry, Member, RebuildLimit};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
 use crate::log::{Record, Ticket};
@@ -45,13 +46,37 @@ impl Running {
         self.context.end_command(id, Ok(CommandReply::Done));
     }
 
-    fn hand(&mut self, id: CommandId, spec: GroupSpec, change: AttachmentChange) {
-        let context = &self.context;
-        let gateway = self
+    /// Acts on the volume's gateway, which is made if there is none.
+    fn with_gateway(&mut self, spec: GroupSpec, act: impl FnOnce(&mut Gateway, &mut DiskContext)) {
+        let context: &DiskContext = &self.context;
+        let gateway: &mut Gateway = self
             .gateways
             .entry(spec.group)
             .or_insert_with(|| Gateway::new(spec, context));
-        gateway.hand(&mut self.context, id, change);
+        act(gateway, &mut self.context);
+    }
+
+    pub(super) fn open_device(
+        &mut self,
+        device: DeviceId,
+        spec: GroupSpec,
+        open: impl FnOnce(&mut Gateway, &mut DiskContext),
+    ) {
+        self.devices.insert(device, spec.group);
+        let leader: Option<ReplicaId> = self.groups.get(&spec.group).and_then(Group::leader);
+        self.with_gateway(spec, |gateway, context| {
+            open(gateway, context);
+            gateway.leader_changed(context, leader);
+            gateway.send_inquiries(context);
+        });
+    }
+
+    fn hand(&mut self, id: CommandId, spec: GroupSpec, change: AttachmentChange) {
+        self.with_gateway(spec, |gateway, context| gateway.hand(context, id, change));
+    }
+
+    fn inquire(&mut self, id: CommandId, spec: GroupSpec, inquiry: Inquiry, timeout: Duration) {
+        self.with_gateway(spec, |gateway, context| gateway.inquire(context, id, inquiry, timeout));
     }
 
     fn inspect<'a>(&self, numbers: impl Iterator<Item = &'a GroupId>) -> CommandReply {
@@ -116,6 +141,7 @@ impl Running {
             } => self.cut_log(id, group, behind, complete),
             Command::Detach { spec, force } => self.hand(id, spec, AttachmentChange::detach(force)),
             Command::Attach { spec, change } => self.hand(id, spec, change),
+            Command::Inquire { spec, inquiry, timeout } => self.inquire(id, spec, inquiry, timeout),
             Command::HandOver => self.begin_hand_over(id),
             Command::SetMapMemory(bytes) => self.set_map_memory(id, bytes),
             Command::Grow(bytes) => self

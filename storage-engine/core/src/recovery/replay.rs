@@ -417,7 +417,7 @@ impl Replay {
         }
         let (index, term) = (state.index.get(), state.term.get());
         found.membership = membership_of(state);
-        (found.epoch, found.holder) = (state.epoch, state.holder);
+        (found.epoch, found.holder, found.standing) = (state.epoch, state.holder, state.standing);
         found.reservations.clone_from(&state.reservations);
         (found.applied, found.applied_term) = (index, term);
         found.log.restore_to(state);
@@ -576,7 +576,7 @@ fn apply_to(
                 payload_block,
                 &mut found.map,
                 (&mut found.epoch, &mut found.holder),
-                &mut found.reservations,
+                (&mut found.reservations, &mut found.standing),
                 seeded,
             );
             if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {

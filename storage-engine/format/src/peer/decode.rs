@@ -8,8 +8,9 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use super::encode::{
     ENTRY_FIXED_BYTES, KINDS, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST,
-    MESSAGE_OFFER_BESIDE_WITNESS, MESSAGE_RAFT, MESSAGE_REPAIR_REPLY, MESSAGE_REPAIR_REQUEST, MESSAGE_REPLY,
-    MESSAGE_REQUEST, MESSAGE_STREAM_REPLY, MESSAGE_STREAM_REQUEST, MESSAGE_WITNESS_OFFER,
+    MESSAGE_CONNECTION_REQUEST, MESSAGE_OFFER_BESIDE_WITNESS, MESSAGE_RAFT, MESSAGE_REPAIR_REPLY,
+    MESSAGE_REPAIR_REQUEST, MESSAGE_REPLY, MESSAGE_REQUEST, MESSAGE_STREAM_REPLY, MESSAGE_STREAM_REQUEST,
+    MESSAGE_WITNESS_OFFER,
 };
 use super::header::FrameHeader;
 use super::{
@@ -21,6 +22,7 @@ use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX, LBA_END_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
 use crate::reservations;
+use crate::standing::{Account, Opened, Standing};
 use crate::wire::Reader;
 
 const STRUCTURE: &str = "peer frame";
@@ -120,7 +122,11 @@ impl Decoder<'_> {
     fn message(&mut self) -> Result<PeerMessage, FormatError> {
         match self.reader.u8("message kind")? {
             MESSAGE_RAFT => self.raft().map(PeerMessage::Raft),
-            MESSAGE_REQUEST => self.request().map(PeerMessage::Request),
+            MESSAGE_REQUEST => self.request(None).map(PeerMessage::Request),
+            MESSAGE_CONNECTION_REQUEST => {
+                let opened: Opened = Opened::take(&mut self.reader)?;
+                self.request(Some(opened)).map(PeerMessage::Request)
+            }
             MESSAGE_REPLY => self.reply().map(PeerMessage::Reply),
             MESSAGE_REPAIR_REQUEST => self.repair_request().map(PeerMessage::RepairRequest),
             MESSAGE_REPAIR_REPLY => self.repair_reply().map(PeerMessage::RepairReply),
@@ -137,7 +143,7 @@ impl Decoder<'_> {
                 u64::from(found),
                 "1 Raft, 2 gateway request, 3 gateway reply, 4 repair request, 5 repair reply, 15 catch-up offer, \
                  16 catch-up request, 17 catch-up reply, 18 stream request, 19 stream reply, 20 offer of a witness, \
-                 21 offer beside a witness",
+                 21 offer beside a witness, 22 request of a connection",
             )),
         }
     }
@@ -242,11 +248,22 @@ impl Decoder<'_> {
         })
     }
 
-    fn request(&mut self) -> Result<GatewayRequest, FormatError> {
+    fn request(&mut self, opened: Option<Opened>) -> Result<GatewayRequest, FormatError> {
         let group = GroupId(self.reader.u64("group")?);
         let request = self.reader.u64("request number")?;
         let revision = LogIndex(self.reader.u64("revision of the members")?);
-        let op = match self.reader.u8("gateway operation")? {
+        Ok(GatewayRequest {
+            group,
+            request,
+            revision,
+            opened,
+            op: self.operation()?,
+        })
+    }
+
+    #[inline]
+    fn operation(&mut self) -> Result<GatewayOp, FormatError> {
+        Ok(match self.reader.u8("gateway operation")? {
             1 => self.write()?,
             2 => {
                 let epoch = Epoch(self.reader.u64("epoch")?);
@@ -296,13 +313,11 @@ impl Decoder<'_> {
                 epoch: Epoch(self.reader.u64("epoch")?),
                 table: reservations::take(&mut self.reader)?.to_vec(),
             },
-            found => return Err(self.reader.unknown("gateway operation", u64::from(found), "1 to 10")),
-        };
-        Ok(GatewayRequest {
-            group,
-            request,
-            revision,
-            op,
+            11 => GatewayOp::Consult {
+                snapshot: self.snapshot()?,
+            },
+            12 => GatewayOp::Record(Standing::take(&mut self.reader)?),
+            found => return Err(self.reader.unknown("gateway operation", u64::from(found), "1 to 12")),
         })
     }
 
@@ -382,7 +397,8 @@ impl Decoder<'_> {
                 voters: self.members()?,
             },
             9 => GatewayResult::Reservations(reservations::take(&mut self.reader)?.to_vec()),
-            found => return Err(self.reader.unknown("gateway result", u64::from(found), "1 to 9")),
+            10 => GatewayResult::Account(Account::take(&mut self.reader)?.into()),
+            found => return Err(self.reader.unknown("gateway result", u64::from(found), "1 to 10")),
         };
         Ok(GatewayReply { group, request, result })
     }
@@ -480,7 +496,8 @@ impl Decoder<'_> {
             6 => BlockError::ReadOnly,
             7 => BlockError::Io(self.text("words of the error")?),
             8 => BlockError::ShuttingDown,
-            found => return Err(self.reader.unknown("error", u64::from(found), "1 to 8")),
+            9 => BlockError::Superseded,
+            found => return Err(self.reader.unknown("error", u64::from(found), "1 to 9")),
         })
     }
 

@@ -13,6 +13,7 @@ use crate::checksum::crc32c;
 use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX};
 use crate::member::{MEMBER_BYTES, MEMBERS_MAX};
 use crate::reservations;
+use crate::standing::Opened;
 
 pub(super) const MESSAGE_RAFT: u8 = 1;
 pub(super) const MESSAGE_REQUEST: u8 = 2;
@@ -27,12 +28,14 @@ pub(super) const MESSAGE_STREAM_REPLY: u8 = 19;
 pub(super) const MESSAGE_WITNESS_OFFER: u8 = 20;
 /// An ordinary offer whose members include a witness. An earlier release would take that for a data replica, so it must not parse this.
 pub(super) const MESSAGE_OFFER_BESIDE_WITNESS: u8 = 21;
+/// A gateway's request that begins with when its connection was opened.
+pub(super) const MESSAGE_CONNECTION_REQUEST: u8 = 22;
 /// A Raft message's fields in front of its context and entries, the message's kind byte included.
 pub(super) const RAFT_FIXED_BYTES: usize = 102;
 /// An entry's fields in front of its header.
 pub(super) const ENTRY_FIXED_BYTES: usize = 18;
-/// Kind, group, request number, revision and operation of a gateway's request; a reply has no revision.
-pub(super) const GATEWAY_FIXED_BYTES: usize = 26;
+/// Kind, connection, group, request number, revision and operation of a gateway's request; a reply has less.
+pub(super) const GATEWAY_FIXED_BYTES: usize = 26 + Opened::BYTES;
 
 /// A frame ready to be sent: the head, then the payload, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -210,7 +213,13 @@ impl Encoder {
     }
 
     fn request(&mut self, request: &GatewayRequest) {
-        self.body.put_u8(MESSAGE_REQUEST);
+        match &request.opened {
+            None => self.body.put_u8(MESSAGE_REQUEST),
+            Some(opened) => {
+                self.body.put_u8(MESSAGE_CONNECTION_REQUEST);
+                opened.encode_into(&mut self.body);
+            }
+        }
         self.body.put_u64_le(request.group.0);
         self.body.put_u64_le(request.request);
         self.body.put_u64_le(request.revision.0);
@@ -278,6 +287,11 @@ impl Encoder {
             GatewayOp::KeepAlive { epoch } => self.tagged(6, epoch.0),
             GatewayOp::Detach { epoch } => self.tagged(8, epoch.0),
             GatewayOp::TransferLeader { to } => self.tagged(7, to.0),
+            GatewayOp::Consult { snapshot } => self.tagged(11, snapshot.unwrap_or_default().0),
+            GatewayOp::Record(standing) => {
+                self.body.put_u8(12);
+                standing.encode_into(&mut self.body);
+            }
         }
     }
 
@@ -321,6 +335,10 @@ impl Encoder {
             GatewayResult::Reservations(table) => {
                 self.body.put_u8(9);
                 reservations::put(&mut self.body, table);
+            }
+            GatewayResult::Account(account) => {
+                self.body.put_u8(10);
+                account.encode_into(&mut self.body);
             }
             GatewayResult::Retry => self.body.put_u8(6),
             GatewayResult::Failed(error) => {
@@ -420,6 +438,7 @@ impl Encoder {
                 self.text(words);
             }
             BlockError::ShuttingDown => self.body.put_u8(8),
+            BlockError::Superseded => self.body.put_u8(9),
         }
     }
 

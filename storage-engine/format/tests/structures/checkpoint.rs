@@ -419,13 +419,13 @@ fn absurd_counts_within_a_group_are_refused_by_name() {
     ];
     for (number, field) in counts.into_iter().enumerate() {
         let place = 16 + group_bytes + 4 * number;
-        // The two highest counts of snapshots are marks: of reservations, and of points and reverts.
+        // The three highest counts of snapshots are marks: of reservations, of points and reverts, and of a standing.
         let found = words(Table::decode(
-            &replaced(&bytes, place, &(u32::MAX - 2).to_le_bytes()).into(),
+            &replaced(&bytes, place, &(u32::MAX - 3).to_le_bytes()).into(),
         ));
         assert_eq!(
             found,
-            format!("checkpoint table: {field} is 4294967293, expected no more than fit")
+            format!("checkpoint table: {field} is 4294967292, expected no more than fit")
         );
     }
 }

@@ -10,4 +10,5 @@ mod checkpoint;
 mod directory;
 mod disk;
 mod peer;
+mod refusals;
 mod strategies;

@@ -145,6 +145,7 @@ fn the_payload_is_never_copied() {
         group: GroupId(2),
         request: 1,
         revision: LogIndex(0),
+        opened: None,
         op,
     })]);
     assert_eq!(frame.payload[0].as_ptr(), payload.as_ptr());

@@ -1,7 +1,7 @@
 //! Random values of every structure of the format, within the bounds that their fields state.
 
 use bytes::Bytes;
-use cairn_api::block::{Allocation, BlockError, StatusExtent};
+use cairn_api::block::{Allocation, StatusExtent};
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::anchor::{Anchor, CheckpointPlace, LogBeginning, TablePlace};
@@ -29,6 +29,8 @@ use cairn_format::transfer::{CatchingUp, Prefix, Transfer};
 use cairn_format::volume_state::{StateSnapshot, VolumeState};
 use proptest::collection::vec;
 use proptest::prelude::*;
+
+use crate::refusals::{account, block_error, opened, recorded, standing};
 
 pub(crate) fn disk() -> impl Strategy<Value = DiskId> {
     any::<[u8; 16]>()
@@ -125,6 +127,7 @@ pub(crate) fn entry_header() -> impl Strategy<Value = EntryHeader> {
             EntryHeader::Command { length, block_crcs }
         }),
         member_change().prop_map(|change| EntryHeader::Members { change }),
+        standing().prop_map(EntryHeader::Standing),
         (1_u64..=1 << 51).prop_map(|size_blocks| EntryHeader::Resize { size_blocks }),
         snapshot().prop_map(|snapshot| EntryHeader::SnapshotCreate { snapshot }),
         snapshot().prop_map(|snapshot| EntryHeader::SnapshotDelete { snapshot }),
@@ -378,17 +381,18 @@ fn table_group() -> impl Strategy<Value = TableGroup> {
         vec(kept_entry(), 0..4),
         proptest::option::weighted(0.2, volume_state()),
     );
-    (numbers, members, lists, reservations(), mirrored()).prop_map(
+    (numbers, members, lists, (reservations(), recorded()), mirrored()).prop_map(
         |(
             (n, holder, created_base, base),
             (created_members, voters, learners),
             (snapshots, kept, cut),
-            reservations,
+            (reservations, standing),
             mirrored,
         )| {
             TableGroup {
                 mirrored,
                 reservations,
+                standing,
                 group: GroupId(n[0]),
                 created_blocks: n[1],
                 created_members,
@@ -575,7 +579,7 @@ fn volume_state() -> impl Strategy<Value = VolumeState> {
         vec(member(), 1..=16),
         vec(member(), 0..=16),
         snapshots,
-        reservations(),
+        (reservations(), recorded()),
     )
         .prop_map(
             move |(
@@ -583,9 +587,10 @@ fn volume_state() -> impl Strategy<Value = VolumeState> {
                 voters,
                 learners,
                 snapshots,
-                reservations,
+                (reservations, standing),
             )| {
                 VolumeState {
+                    standing,
                     reservations,
                     index: LogIndex(1 << 48),
                     base,
@@ -886,6 +891,8 @@ fn gateway_op() -> impl Strategy<Value = GatewayOp> {
             requester
         }),
         Just(GatewayOp::ReadReservations),
+        standing().prop_map(GatewayOp::Record),
+        proptest::option::of(snapshot()).prop_map(|snapshot| GatewayOp::Consult { snapshot }),
         (any::<u64>(), reservations()).prop_map(|(epoch, table)| GatewayOp::WriteReservations {
             epoch: Epoch(epoch),
             table
@@ -893,23 +900,6 @@ fn gateway_op() -> impl Strategy<Value = GatewayOp> {
         any::<u64>().prop_map(|epoch| GatewayOp::KeepAlive { epoch: Epoch(epoch) }),
         any::<u64>().prop_map(|epoch| GatewayOp::Detach { epoch: Epoch(epoch) }),
         any::<u64>().prop_map(|to| GatewayOp::TransferLeader { to: ReplicaId(to) }),
-    ]
-}
-
-fn block_error() -> impl Strategy<Value = BlockError> {
-    prop_oneof![
-        any::<(u64, u64, u64)>().prop_map(|(offset, length, size_bytes)| BlockError::OutOfRange {
-            offset,
-            length,
-            size_bytes
-        }),
-        Just(BlockError::Invalid("the volume's leader found the request malformed")),
-        Just(BlockError::NoSpace),
-        any::<u64>().prop_map(|current| BlockError::Fenced { current }),
-        "[a-zß-ü]{0,100}".prop_map(|holder| BlockError::Busy { holder }),
-        Just(BlockError::ReadOnly),
-        "[a-zß-ü]{0,100}".prop_map(BlockError::Io),
-        Just(BlockError::ShuttingDown),
     ]
 }
 
@@ -929,6 +919,7 @@ fn gateway_result() -> impl Strategy<Value = GatewayResult> {
             leader: leader.map(ReplicaId)
         }),
         Just(GatewayResult::Retry),
+        account().prop_map(GatewayResult::Account),
         reservations().prop_map(GatewayResult::Reservations),
         block_error().prop_map(GatewayResult::Failed),
         (any::<u64>(), vec(member(), 1..=5)).prop_map(|(revision, voters)| GatewayResult::Members {
@@ -944,11 +935,12 @@ pub(crate) fn peer_message() -> impl Strategy<Value = PeerMessage> {
         repair_request(),
         repair_reply(),
         catch_up(),
-        (any::<(u64, u64, u64)>(), gateway_op()).prop_map(|((group, request, revision), op)| {
+        (any::<(u64, u64, u64)>(), opened(), gateway_op()).prop_map(|((group, request, revision), opened, op)| {
             PeerMessage::Request(GatewayRequest {
                 group: GroupId(group),
                 request,
                 revision: LogIndex(revision),
+                opened,
                 op,
             })
         }),

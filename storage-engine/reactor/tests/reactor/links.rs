@@ -32,6 +32,7 @@ fn write_request(request: u64, payload: Bytes) -> PeerMessage {
         group: GroupId(9),
         request,
         revision: LogIndex(0),
+        opened: None,
         op,
     })
 }

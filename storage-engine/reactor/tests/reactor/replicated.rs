@@ -130,6 +130,7 @@ impl Trio {
             spec,
             cipher,
             client: None,
+            admission: cairn_core::event::Admission::default(),
             successor: None,
         };
         self.reactors[to].adopt_stream(far.into(), session, opening).unwrap();

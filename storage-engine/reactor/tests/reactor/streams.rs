@@ -72,6 +72,7 @@ fn opening() -> Opening {
         spec: spec(),
         cipher: None,
         client: None,
+        admission: cairn_core::event::Admission::default(),
         successor: None,
     }
 }

@@ -8,7 +8,8 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{
-    Command, CommandError, CommandId, CommandReply, DeviceId, Event, GroupSpec, GroupStatus, Member, Role, SpaceStatus,
+    Admission, Command, CommandError, CommandId, CommandReply, DeviceId, Event, GroupSpec, GroupStatus, Member, Role,
+    SpaceStatus,
 };
 use cairn_core::map::MapRun;
 use cairn_format::peer::{GatewayOp, GatewayRequest, PeerMessage};
@@ -26,6 +27,7 @@ enum Opener {
     Client(ClientId),
     Sharer(ClientId),
     Background,
+    Admitted(Admission),
 }
 
 impl Cluster {
@@ -127,6 +129,7 @@ impl Cluster {
             group,
             request: 0,
             revision: LogIndex(0),
+            opened: None,
             op: GatewayOp::TransferLeader { to: member.replica },
         };
         let messages = vec![PeerMessage::Request(request)];
@@ -169,6 +172,11 @@ impl Cluster {
         self.open_for(number, spec, spec.size_blocks, None, Opener::Client(client))
     }
 
+    /// Opens a volume for a client without a name, whose machine and time of arrival count.
+    pub fn open_admitted(&mut self, number: usize, spec: &GroupSpec, admission: Admission) -> DeviceId {
+        self.open_for(number, spec, spec.size_blocks, None, Opener::Admitted(admission))
+    }
+
     /// Opens a volume for one of the clients that share it.
     pub fn open_shared(&mut self, number: usize, spec: &GroupSpec, client: ClientId) -> DeviceId {
         self.open_for(number, spec, spec.size_blocks, None, Opener::Sharer(client))
@@ -206,7 +214,11 @@ impl Cluster {
     ) -> DeviceId {
         let client: Option<ClientId> = match opener {
             Opener::Client(client) | Opener::Sharer(client) => Some(client),
-            Opener::Anybody | Opener::Background => None,
+            Opener::Anybody | Opener::Background | Opener::Admitted(_) => None,
+        };
+        let admission: Admission = match opener {
+            Opener::Admitted(admission) => admission,
+            _ => Admission::default(),
         };
         let device = DeviceId(self.next_name());
         let info = DeviceInfo {
@@ -228,6 +240,7 @@ impl Cluster {
                 info,
                 cipher,
                 client,
+                admission,
             },
         );
         device

@@ -66,6 +66,7 @@ fn records(spec: &GroupSpec) -> Vec<Record> {
         epoch: Epoch(0),
         holder: NodeId::NIL,
         reservations: Vec::new(),
+        standing: None,
         size_blocks: spec.size_blocks,
         base: None,
         filled_blocks: 0,

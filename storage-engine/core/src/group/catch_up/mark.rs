@@ -50,6 +50,7 @@ impl Group {
             epoch: self.attachment.epoch(),
             holder: self.attachment.holder(),
             reservations: self.attachment.reservations().to_vec(),
+            standing: self.attachment.standing(),
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),

@@ -186,6 +186,10 @@ impl Group {
                 let table: Vec<u8> = self.attachment.reservations().to_vec();
                 context.reply(self.spec.group, origin, GatewayResult::Reservations(table));
             }
+            Query::Account(snapshot) => {
+                let account: GatewayResult = GatewayResult::Account(self.account_for(snapshot).into());
+                context.reply(self.spec.group, origin, account);
+            }
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
                 context.reply(self.spec.group, origin, GatewayResult::Retry);
@@ -223,8 +227,13 @@ impl Group {
         let home = self.spec.group;
         let refused = |error| Unseen::Refused(GatewayResult::Failed(error));
         match query {
-            Query::Barrier | Query::Reservations => Err(Unseen::Refused(GatewayResult::Retry)),
-            Query::Blocks { lba, blocks, snapshot } => {
+            Query::Barrier | Query::Reservations | Query::Account(_) => Err(Unseen::Refused(GatewayResult::Retry)),
+            Query::Blocks { opened, .. } | Query::Status { opened, .. } if self.supersedes(opened) => {
+                Err(refused(BlockError::Superseded))
+            }
+            Query::Blocks {
+                lba, blocks, snapshot, ..
+            } => {
                 let blocks = u64::from(blocks);
                 let view = self.view(snapshot, lba, blocks).map_err(refused)?;
                 let mut found = Vec::new();
@@ -239,6 +248,7 @@ impl Group {
                 blocks,
                 extents_max,
                 snapshot,
+                ..
             } => {
                 let view = self.view(snapshot, lba, blocks).map_err(refused)?;
                 let mut extents = Vec::new();
@@ -279,6 +289,7 @@ impl Group {
                     lba,
                     blocks,
                     snapshot: None,
+                    ..
                 } = read.query
                     && self.map.base().is_none()
                 {
@@ -605,6 +616,7 @@ fn blocks_of(query: Query) -> Option<Range<u64>> {
             lba,
             blocks,
             snapshot: None,
+            ..
         } => Some(lba.0..lba.0 + u64::from(blocks)),
         Query::Status {
             lba,

@@ -98,6 +98,7 @@ impl Replica {
             epoch: Epoch(0),
             holder: NodeId::NIL,
             reservations: Vec::new(),
+            standing: None,
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),

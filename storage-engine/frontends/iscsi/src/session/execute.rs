@@ -164,7 +164,15 @@ impl Session {
 
     pub(super) fn completed(&mut self, pending: Pending, result: Result<BlockReply, BlockError>) {
         match (pending, result) {
-            (_, Err(error @ (BlockError::Fenced { .. } | BlockError::Busy { .. } | BlockError::ShuttingDown))) => {
+            (
+                _,
+                Err(
+                    error @ (BlockError::Fenced { .. }
+                    | BlockError::Busy { .. }
+                    | BlockError::ShuttingDown
+                    | BlockError::Superseded),
+                ),
+            ) => {
                 self.unit.retire();
                 self.close(&error.to_string());
             }

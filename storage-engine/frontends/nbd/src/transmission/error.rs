@@ -14,7 +14,7 @@ pub(super) fn refusal(command: u16, error: &BlockError) -> Refusal {
         BlockError::OutOfRange { .. } | BlockError::Invalid(_) => ErrorCode::Invalid,
         BlockError::NoSpace => ErrorCode::NoSpace,
         // This attachment is over for good: a client that sees this error must leave.
-        BlockError::Fenced { .. } | BlockError::ShuttingDown => ErrorCode::Shutdown,
+        BlockError::Fenced { .. } | BlockError::ShuttingDown | BlockError::Superseded => ErrorCode::Shutdown,
         BlockError::Busy { .. } | BlockError::ReadOnly => ErrorCode::NotPermitted,
         BlockError::Io(_) => ErrorCode::Io,
     };

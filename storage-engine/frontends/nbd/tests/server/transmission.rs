@@ -353,6 +353,7 @@ fn the_devices_errors_become_the_protocols() {
             EPERM,
         ),
         (BlockError::ReadOnly, EPERM),
+        (BlockError::Superseded, ESHUTDOWN),
         (BlockError::Io("the disk is gone".to_owned()), EIO),
         (BlockError::ShuttingDown, ESHUTDOWN),
         (BlockError::Invalid("too long"), EINVAL),

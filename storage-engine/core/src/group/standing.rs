@@ -1,0 +1,76 @@
+//! The group's own word on whether its volume exists, and on which history a connection belongs to.
+//!
+//! An engine finds a volume in a copy of the catalogue, which may have missed a deletion. And a connection outlives the content that
+//! its client has cached, if a revert, a copy's round or a salvage replaces that. So a request says when its connection was [`Opened`],
+//! and the leader refuses it if the replicated [`Standing`] has a later bound.
+//!
+//! # Why no refused connection is served
+//! - A **read** is checked together with the map that it is answered from, by a leader that has applied all that anybody was told of.
+//! - A **write** is checked before it is proposed, by a leader that has applied an entry of its own term. One that is proposed while a
+//!   deletion is being recorded began before that was acknowledged, and may count as earlier. One that is proposed before a revert or a
+//!   round has another epoch than these, and is fenced if it is applied after them.
+//!
+//! # Why no other connection is refused
+//! The bounds are facts about the past: the volume *was* deleted in that revision, its content *was* replaced under that epoch. They
+//! hold however late they are recorded, and nothing has to take them back. A volume that is undeleted is found in a later revision.
+//!
+//! # Who raises the bounds
+//! The control plane records deletions, and a round before its first write. A revert raises its bound in the entry that begins it, so
+//! that no connection fits in between; the control plane makes sure that the volume has a standing by then. One that has none keeps the
+//! encoding of earlier releases. A salvage needs no record, since the epoch tells its generation. No bound depends on a write, which a
+//! witness may never see.
+
+use bytes::Bytes;
+use cairn_api::block::BlockError;
+use cairn_api::history::is_rewriting;
+use cairn_api::ids::SnapshotId;
+use cairn_format::entry::EntryHeader;
+use cairn_format::peer::GatewayResult;
+use cairn_format::standing::{Account, Opened, Standing};
+
+use super::Group;
+use crate::disk::{DiskContext, Origin};
+use crate::event::is_superseded;
+
+impl Group {
+    /// Whether a connection is older than a deletion or than the present history, as far as the log is applied.
+    #[inline]
+    pub(crate) fn supersedes(&self, opened: Option<Opened>) -> bool {
+        opened.is_some_and(|opened| is_superseded(opened, self.attachment.epoch(), self.attachment.standing()))
+    }
+
+    /// Why a leader does not propose a connection's write or attachment, if so.
+    #[inline]
+    pub(super) fn refuse_connection(&self, opened: Option<Opened>) -> Option<GatewayResult> {
+        if opened.is_none() || !self.is_leader() {
+            None
+        } else if self.leads_with_all_applied() {
+            self.supersedes(opened)
+                .then_some(GatewayResult::Failed(BlockError::Superseded))
+        } else {
+            Some(GatewayResult::Retry)
+        }
+    }
+
+    /// What is applied here. The caller has made sure that this is all that anybody was told of.
+    pub(super) fn account_for(&self, snapshot: Option<SnapshotId>) -> Account {
+        Account {
+            standing: self.attachment.standing(),
+            epoch: self.attachment.epoch(),
+            size_blocks: self.map.size_blocks(),
+            is_rewriting: is_rewriting(self.attachment.holder()),
+            has_snapshot: snapshot.is_some_and(|snapshot| self.map.snapshot(snapshot).is_some()),
+        }
+    }
+
+    /// Raises the bounds. Replies when that is applied; done already is done.
+    pub(super) fn record(&mut self, context: &mut DiskContext, origin: Origin, bounds: Standing) {
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        match self.attachment.standing() {
+            Some(own) if own.raised_to(bounds) == own => context.reply(self.spec.group, origin, GatewayResult::Done),
+            _ => self.propose(context, origin, &EntryHeader::Standing(bounds), Bytes::new()),
+        }
+    }
+}
