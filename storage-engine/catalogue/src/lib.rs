@@ -70,6 +70,7 @@ pub mod tiering;
 mod undo;
 pub mod vote;
 mod wire;
+pub mod withdrawal;
 
 pub use accounts::{Account, Accounts};
 pub use catalogue::Catalogue;

@@ -17,7 +17,8 @@ const ANSWER_BYTES_MAX: u32 = 64 << 10;
 /// Negotiates on a new connection, which is then ready for requests to `export`.
 ///
 /// # Errors
-/// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection.
+/// `NotFound` if there is no such export, or `PermissionDenied` for another refusal, with its reason; else what went wrong with the
+/// connection.
 pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
     greet(stream).await?;
     go(stream, export).await.map(drop)
@@ -72,13 +73,24 @@ pub(crate) async fn ask(stream: &mut Socket, option: u32, body: &[u8]) -> io::Re
             return Ok(answers);
         }
         if kind & reply_code::ERROR != 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                String::from_utf8_lossy(&data),
-            ));
+            return Err(refusal(kind, &data));
         }
         answers.push(data);
     }
+}
+
+/// The error for an engine's refusal of an option, by its reply's type and text.
+pub fn refusal(kind: u32, text: &[u8]) -> io::Error {
+    let kind: io::ErrorKind = match kind {
+        reply_code::ERR_UNKNOWN => io::ErrorKind::NotFound,
+        _ => io::ErrorKind::PermissionDenied,
+    };
+    io::Error::new(kind, String::from_utf8_lossy(text))
+}
+
+/// Whether an engine has said that there is no such export. A socket that is missing says nothing.
+pub fn is_unknown(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound && error.raw_os_error().is_none()
 }
 
 /// Sends the header of a request.

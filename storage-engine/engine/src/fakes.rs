@@ -11,8 +11,8 @@ use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use cairn_client::sysfs::Places;
 use cairn_core::event::{
-    Command, CommandError, CommandReply, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, RecoverySummary,
-    RepairStep, Report, Role, ScrubStatus,
+    Account, Command, CommandError, CommandReply, GroupSpec, GroupStatus, HistoryStatus, Inquiry, Member, MemberChange,
+    RecoverySummary, RepairStep, Report, Role, ScrubStatus,
 };
 use cairn_core::membership::Membership;
 use cairn_reactor::{LinkTls, Opening};
@@ -26,6 +26,21 @@ use crate::disks::{
 const DONE: Result<CommandReply, CommandError> = Ok(CommandReply::Done);
 
 const SIZE_BYTES: u64 = 8 << 30;
+
+const NO_SCRUB: ScrubStatus = ScrubStatus {
+    running: None,
+    bytes_per_s: 8 << 20,
+    blocks_expected: 0,
+    last: None,
+    next_in: None,
+};
+
+fn answer(inquiry: Inquiry) -> CommandReply {
+    match inquiry {
+        Inquiry::Account(_) => CommandReply::Account(Account::default()),
+        Inquiry::Record(_) => CommandReply::Done,
+    }
+}
 
 struct FakeDisk {
     label: DiskLabel,
@@ -209,15 +224,10 @@ impl State {
             Command::Inspect | Command::InspectOnly(_) | Command::CountGroups | Command::TakeActive => {
                 self.tell(id, &command)
             }
+            Command::Inquire { inquiry, .. } => Ok(answer(inquiry)),
             Command::Attach { .. } => Ok(CommandReply::Attached(Epoch(1))),
             Command::Detach { .. } | Command::HandOver | Command::Scrub(_) | Command::SetAloneVolumes(_) => DONE,
-            Command::ScrubStatus => Ok(CommandReply::Scrub(ScrubStatus {
-                running: None,
-                bytes_per_s: 8 << 20,
-                blocks_expected: 0,
-                last: None,
-                next_in: None,
-            })),
+            Command::ScrubStatus => Ok(CommandReply::Scrub(NO_SCRUB)),
             other => Err(CommandError::Refused(format!("the fake does not know {other:?}"))),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read, Write};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -80,6 +81,18 @@ impl Client {
     pub fn connect_as(address: &Address, export: &str, dialect: Dialect) -> Result<Self> {
         let stream =
             Stream::connect(address, dialect.timeout).with_context(|| format!("cannot connect to {address}"))?;
+        Self::enter(stream, address, export, dialect)
+    }
+
+    /// [`Self::connect`] over TCP from another address of this machine, as another machine would.
+    pub fn connect_from(source: Ipv4Addr, address: &Address, export: &str) -> Result<Self> {
+        let dialect: Dialect = Dialect::default();
+        let stream: Stream = Stream::connect_from(source, address, dialect.timeout)
+            .with_context(|| format!("cannot connect from {source} to {address}"))?;
+        Self::enter(stream, address, export, dialect)
+    }
+
+    fn enter(stream: Stream, address: &Address, export: &str, dialect: Dialect) -> Result<Self> {
         let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let mut client = Self {
             stream,

@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::os::fd::AsFd;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 
 /// Where an NBD server listens.
 #[derive(Debug, Clone)]
@@ -49,6 +50,19 @@ impl Stream {
             }
             Address::Unix(path) => Self::Unix(UnixStream::connect(path)?),
         };
+        stream.set_timeout(timeout)?;
+        Ok(stream)
+    }
+
+    /// The same over TCP with IPv4, from this address.
+    pub fn connect_from(source: Ipv4Addr, address: &Address, timeout: Duration) -> io::Result<Self> {
+        let Address::Tcp(SocketAddr::V4(address)) = address else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let own: OwnedFd = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+        socket::bind(own.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(source, 0)))?;
+        socket::connect(own.as_raw_fd(), &SockaddrIn::from(*address))?;
+        let stream: Self = Self::Tcp(own.into());
         stream.set_timeout(timeout)?;
         Ok(stream)
     }

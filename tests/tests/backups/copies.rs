@@ -89,6 +89,8 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
         east.round()?;
         let first: u64 = stored_bytes(server);
         east.load(50)?.stop();
+        let mut reader: Client = Client::connect(&east.cluster.engines[0].nbd_unix(), "data,access=read")?;
+        reader.read(0, 4096)?;
         refused(west.copy("promote s3/shop"), 6, &["cairn copy demote", "--force"])?;
         refused(
             west.copy("promote s3/shop --force"),
@@ -105,6 +107,7 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
             first as f64 / written as f64
         );
         east.ok("promote s3/shop")?;
+        ensure!(reader.read(0, 4096).is_err(), "a reader goes on in another history");
         ensure!(back < 1.1 && east.last()? == last && read(east.cluster, "data")?.len() as u64 == 16 * MIB);
         Ok(())
     })

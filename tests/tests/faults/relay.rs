@@ -105,3 +105,24 @@ fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() ->
         Ok(())
     })
 }
+
+#[test]
+fn a_reader_keeps_its_history_from_engine_to_engine() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.create_volume(VOLUME, 1 << 20)?;
+        cluster.json(&["snapshot", "create", VOLUME, "--name", "s"])?;
+        let relay: Engine = cluster.engines[0].start_relay()?;
+        let connect =
+            |cluster: &Cluster| Client::connect(&cluster.engines[0].nbd_unix(), &format!("{VOLUME},access=read"));
+        let (mut older, mut idle) = (connect(cluster)?, connect(cluster)?);
+        cluster.json(&["volume", "revert", VOLUME, "--to", "s"])?;
+        let mut newer: Client = connect(cluster)?;
+        newer.read(0, 4096)?;
+        cluster.engines[0].terminate(TIMEOUT)?;
+        newer.read(0, 4096)?;
+        ensure!(older.read(0, 4096).is_err(), "it reads through the relay");
+        come_back(cluster, &relay, 1)?;
+        ensure!(idle.read(0, 4096).is_err(), "it reads through the new engine");
+        newer.read(0, 4096).map(drop)
+    })
+}

@@ -150,7 +150,10 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[GATEWAY].start()?;
         cluster.engines[GATEWAY].wait_healthy(TIMEOUT)?;
-        ensure!(read(cluster, GATEWAY, "v@s")? == 1, "a snapshot needs no quorum");
+        ensure!(
+            read(cluster, GATEWAY, "v@s,catalogue=local")? == 1,
+            "a snapshot needs no quorum"
+        );
         stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
         stalls::ok(|| {
             cluster

@@ -80,6 +80,22 @@ fn after_a_forced_detachment_one_client_writes_and_it_is_not_the_old_one() -> Re
     })
 }
 
+#[test]
+fn two_machines_at_one_engine_are_two_writers_and_one_machine_is_one() -> Result<()> {
+    with_shared(|cluster| {
+        cluster.create_volume("hosts", 4 * MIB)?;
+        let (tcp, unix) = (cluster.engines[0].nbd_tcp(), cluster.engines[0].nbd_unix());
+        let mut own = [Client::connect(&tcp, "hosts")?, Client::connect(&unix, "hosts")?];
+        let mut other = Client::connect_from([127, 0, 0, 2].into(), &tcp, "hosts")?;
+        own.iter_mut().try_for_each(|client| client.write(0, &[1; 4096]))?;
+        ensure!(other.write(0, &[2; 4096]).is_err(), "both machines write");
+        ensure!(other.read(0, 4096)? == [1; 4096]);
+        own.into_iter().try_for_each(Client::disconnect)?;
+        other.write(0, &[2; 4096])?;
+        Client::connect_from([127, 0, 0, 2].into(), &tcp, "hosts")?.write(0, &[3; 4096])
+    })
+}
+
 /// Gives the volume to a client, and says which export that is; `None` if it is refused.
 fn attach(cluster: &Cluster, client: &str, more: &[&str]) -> Result<Option<String>> {
     let args = ["volume", "attach", "named", "--client", client, "-o", "json"];

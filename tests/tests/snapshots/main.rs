@@ -8,6 +8,7 @@ mod clones;
 mod exports;
 mod kept;
 mod revert;
+mod stale;
 mod together;
 mod typing;
 

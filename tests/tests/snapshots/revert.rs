@@ -33,10 +33,13 @@ fn an_encrypted_volume_that_has_grown_is_reverted_once_and_that_is_undone() -> R
         let mut writer: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "back")?;
         writer.write(3 << 20, &[2; 4096])?;
         refused(cluster, "volume revert back --to s", "is attached to")?;
+        let mut reader: Client = Client::connect(&cluster.engines[2].nbd_tcp(), "back")?;
+        reader.read(0, 4096)?;
         typed(cluster, "volume detach back --force")?;
         typed(cluster, "volume revert back --to s --undo-snapshot u")?;
         typed(cluster, "volume revert back --to s --undo-snapshot u")?;
         ensure!(writer.write(0, &[9; 4096]).is_err(), "a former writer goes on");
+        ensure!(reader.read(0, 4096).is_err(), "a former reader goes on");
         holds(cluster, "back", 0..4, 1)?;
         holds(cluster, "back", 4..6, 0)?;
         fill(cluster, "back", 0..1, 3)?;

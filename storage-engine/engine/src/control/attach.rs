@@ -19,56 +19,6 @@ use crate::peers::survey::{Survey, survey};
 use crate::peers::{lookup, route, volume_state};
 use crate::state::Engine;
 
-/// Who opens an export, by the export's name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Opener {
-    /// Somebody who does not name himself.
-    Anybody,
-    /// A client that does.
-    Client(ClientId),
-    /// One of those that share the volume.
-    Sharer(ClientId),
-    /// One that reads, and can do nothing else.
-    Reader,
-    /// One that reads a snapshot, and gives way to other clients.
-    Background,
-}
-
-/// The volume's name in the name of an export, and who opens it.
-pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
-    let Some((volume, rest)) = export.split_once(',') else {
-        return Ok((export, Opener::Anybody));
-    };
-    if rest == "access=read" {
-        return Ok((volume, Opener::Reader));
-    }
-    if rest == "priority=background" {
-        return Ok((volume, Opener::Background));
-    }
-    let parts = rest
-        .strip_prefix("client=")
-        .or_else(|| rest.strip_prefix("shared="))
-        .and_then(|rest| rest.split_once(",generation="));
-    let Some((client, generation)) = parts else {
-        return Err(format!(
-            "'{rest}' after the volume's name is not 'client=NAME,generation=NUMBER', 'access=read' or 'priority=background'"
-        ));
-    };
-    let generation: u64 = generation
-        .parse()
-        .map_err(|_| format!("'{generation}' is not a valid generation: it must be a number"))?;
-    let client = ClientId::new(client, generation).map_err(|error| error.to_string())?;
-    let is_shared: bool = rest.starts_with("shared=");
-    Ok((
-        volume,
-        if is_shared {
-            Opener::Sharer(client)
-        } else {
-            Opener::Client(client)
-        },
-    ))
-}
-
 /// The name of the client in the name of an export.
 fn client_in(export: &str) -> Option<&str> {
     let (_, rest) = export.split_once(",client=")?;
@@ -143,12 +93,12 @@ pub(crate) async fn renew(
     volume: &VolumeRecord,
     client: ClientId,
     export: &str,
-) -> Result<(), Status> {
-    hand(engine, volume, AttachmentChange::resume(client, client)).await?;
+) -> Result<Epoch, Status> {
+    let epoch: Epoch = hand(engine, volume, AttachmentChange::resume(client, client)).await?;
     if let Some(name) = client_in(export) {
         engine.clients.note(name);
     }
-    Ok(())
+    Ok(epoch)
 }
 
 #[cfg(test)]
@@ -164,27 +114,5 @@ mod tests {
         assert!(holder_words(&catalogue, &unknown).starts_with("a client that named itself elsewhere"));
         assert_eq!(client_in("data,client=db-1,generation=7"), Some("db-1"));
         assert_eq!(client_in("data,access=read"), None);
-    }
-
-    #[test]
-    fn an_export_names_a_volume_and_perhaps_a_client() {
-        assert_eq!(parse_export("data"), Ok(("data", Opener::Anybody)));
-        assert_eq!(parse_export("data@monday"), Ok(("data@monday", Opener::Anybody)));
-        assert_eq!(parse_export("data,access=read"), Ok(("data", Opener::Reader)));
-        let client = ClientId::new("node-1.example", 7).unwrap();
-        assert_eq!(
-            parse_export("data,client=node-1.example,generation=7"),
-            Ok(("data", Opener::Client(client)))
-        );
-        for bad in [
-            "data,",
-            "data,client=a",
-            "data,access=write",
-            "data,client=a,generation=x",
-            "data,client=a,generation=0",
-            "data,generation=1,client=a",
-        ] {
-            assert!(parse_export(bad).is_err(), "{bad}");
-        }
     }
 }

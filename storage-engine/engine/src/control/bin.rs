@@ -24,7 +24,7 @@ use crate::clock::now_unix_s;
 use crate::peers::convert::recode;
 use crate::peers::purge::{entry, item};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, route, volume_state};
+use crate::peers::{feature_gates, route, standing, volume_state};
 use crate::state::Engine;
 
 /// A creation or a restore could not be completed in the bin.
@@ -183,6 +183,8 @@ pub(super) async fn undelete(
     }
     engine.meta.execute(&command).await?;
     engine.signals.wake();
+    // Snapshots that were kept follow their volume to its new name.
+    standing::record_change(engine, &catalogue, item.group).await;
     Ok(api::UndeleteReply {})
 }
 

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use crate::disks::DiskSet;
 use crate::disks::ask;
 use crate::meta::group::Meta;
-use crate::peers::{lookup, route, survey};
+use crate::peers::{lookup, route, standing, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -47,7 +47,9 @@ pub(super) async fn diff(
         let volume: Option<&VolumeRecord> = known.volume_or_kept(&request.volume);
         volume.is_some_and(|volume| check(known, volume, &request).is_ok())
     };
-    let catalogue = route::catalogue_with(engine, has).await?;
+    let known: route::Known = standing::find(engine, has).await?;
+    let catalogue: Arc<Catalogue> =
+        standing::confirm(engine, known, &request.volume, &[&request.from, &request.to]).await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let wanted = check(&catalogue, volume, &request)?;
     if let Some((disk, first)) = replica_here(engine, wanted).await {

@@ -58,7 +58,6 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::control::control_server::Control;
 use cairn_api::ids::GroupId;
-use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -68,20 +67,20 @@ use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report
 use crate::reconcile::{init, join, openings, repairs, write_barrier};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
-pub use tunnel::Forwarded;
+pub use tunnel::{Forwarded, Tunnelled};
 
 /// The service.
 #[derive(Clone)]
 pub struct ControlService {
     engine: Arc<Engine>,
-    tunnels: mpsc::Sender<UnixStream>,
+    tunnels: mpsc::Sender<Tunnelled>,
     forwarded: mpsc::Sender<Forwarded>,
     restorers: restore::Restorers,
 }
 
 impl ControlService {
     /// Of `engine`. NBD connections that come as calls go to `tunnels`, and iSCSI sessions to `forwarded`.
-    pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<UnixStream>, forwarded: mpsc::Sender<Forwarded>) -> Self {
+    pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<Tunnelled>, forwarded: mpsc::Sender<Forwarded>) -> Self {
         Self {
             engine,
             tunnels,

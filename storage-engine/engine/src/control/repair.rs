@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::restore;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route, volume_state};
+use crate::peers::{lookup, route, standing, volume_state};
 use crate::reconcile::repairs;
 use crate::state::Engine;
 
@@ -36,8 +36,8 @@ pub(super) async fn repair(
             "the pieces have {blocks} blocks: send up to {ENTRY_BLOCKS_MAX} at a time"
         )));
     }
-    let catalogue: Arc<Catalogue> =
-        route::catalogue_with(engine, |known| known.volume_or_kept(&request.name).is_some()).await?;
+    let known: route::Known = standing::find(engine, |known| known.volume_or_kept(&request.name).is_some()).await?;
+    let catalogue: Arc<Catalogue> = standing::confirm(engine, known, &request.name, &[]).await?;
     let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.name)?;
     volume_state::check(engine, &catalogue, volume, Operation::Repair).await?;
     if request.replica_id != 0 {

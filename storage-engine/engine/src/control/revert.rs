@@ -16,7 +16,9 @@ use cairn_catalogue::{
     Catalogue, Command, Outcome, SnapshotCommand, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand,
     VolumeRecord,
 };
-use cairn_core::event::{AttachmentChange, ChangesRequest, Command as CoreCommand, CommandReply, HistoryStep};
+use cairn_core::event::{
+    AttachmentChange, ChangesRequest, Command as CoreCommand, CommandReply, HistoryStep, Standing,
+};
 use cairn_core::map::ChangeKind;
 use cairn_core::membership::generation_of;
 use tokio::time::Instant;
@@ -27,7 +29,7 @@ use super::volume_leader::{self, Found, Leader};
 use super::{attach, exempt, points, sharing, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, lookup, observe, on_leader, route, volume_state};
+use crate::peers::{feature_gates, lookup, observe, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
 /// How long one page of a plan is worked on.
@@ -226,6 +228,10 @@ pub(super) async fn revert(
         return Ok(api::RevertProgress::default());
     }
     let target: SnapshotId = lookup::snapshot(&catalogue, volume, &request.to)?.id;
+    if standing::is_kept(engine, &catalogue) {
+        // Only in a volume that has a standing does the revert's entry end the older connections.
+        standing::record(engine, volume, Standing::default()).await?;
+    }
     let command: UndoCommand = UndoCommand::Revert {
         group: volume.group,
         target,

@@ -10,23 +10,27 @@ use cairn_api::features::Feature;
 use cairn_api::history::POINTS_S;
 use cairn_api::state::Access;
 use cairn_catalogue::{Catalogue, Command, Gap, Protection, Rewrite, SharingChange, UndoCommand, VolumeRecord};
+use cairn_core::event::{Account, Standing};
 use tonic::Status;
 
 use super::sharing;
 use crate::clock::now_unix_s;
-use crate::peers::{feature_gates, lookup, volume_state};
+use crate::peers::{feature_gates, lookup, standing, volume_state};
 use crate::state::Engine;
 
 /// Enough for several failovers in a day.
 const GAPS_MAX: usize = 8;
 
-/// Ends the volume's export or shared attachments, whose clients would return with stale caches. Then records the rewrite.
+/// Ends the volume's connections, and its export or shared attachments, whose clients would return with stale caches. Then records the rewrite.
 pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, name)?;
     // A worker that was paused may ask after a promotion, and cannot write then.
     if volume_state::current(engine, &catalogue, volume).await?.access != Access::Fenced {
         return Ok(());
+    }
+    if standing::is_kept(engine, &catalogue) {
+        end_connections(engine, volume).await?;
     }
     if volume.sharing.iscsi.is_some() {
         sharing::commit(engine, volume.group, SharingChange::Export(None)).await?;
@@ -49,6 +53,19 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
             .await?;
     }
     Ok(())
+}
+
+/// Nobody reads a fenced volume, so a connection of the fence's own epoch has seen nothing yet.
+async fn end_connections(engine: &Engine, volume: &VolumeRecord) -> Result<(), Status> {
+    let account: Account = standing::account(engine, volume, None).await?;
+    if !account.is_rewriting {
+        return Ok(());
+    }
+    let bounds: Standing = Standing {
+        rewritten_at: account.epoch,
+        ..Standing::default()
+    };
+    standing::record(engine, volume, bounds).await
 }
 
 /// The new gap begins with the last round, after which the other cluster's clients may have written.

@@ -12,7 +12,7 @@ use cairn_core::event::{AttachmentChange, Command as CoreCommand};
 use tonic::{Code, Request, Response, Status};
 
 use crate::peers::attachment::{self, hand};
-use crate::peers::{feature_gates, lookup, on_leader, route, volume_state};
+use crate::peers::{feature_gates, lookup, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: commits a change, and returns the volume after it.
@@ -136,7 +136,7 @@ pub(super) async fn detach(
 ) -> Result<Response<api::DetachVolumeReply>, Status> {
     route::require_cluster(engine)?;
     let asked: &api::DetachVolumeRequest = request.get_ref();
-    let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, &asked.name).await?;
+    let catalogue: Arc<Catalogue> = standing::catalogue_for(engine, &asked.name).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &asked.name)?;
     if asked.client != STANDBY {
         if volume.sharing.is_active() && !volume.deleting {

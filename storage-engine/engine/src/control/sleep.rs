@@ -22,7 +22,7 @@ use super::{create, settings};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{feature_gates, lookup, on_leader, pools, route, volume_state};
+use crate::peers::{feature_gates, lookup, on_leader, pools, route, standing, volume_state};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
 
@@ -359,7 +359,7 @@ pub(crate) async fn wake_for_use(
 
 /// A catalogue in which a volume of that name is awake, if there is one.
 pub(super) async fn catalogue_for_use(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
-    let known: Arc<Catalogue> = route::catalogue_with_volume(engine, name).await?;
+    let known: Arc<Catalogue> = standing::catalogue_for(engine, name).await?;
     match wake_for_use(engine, name, &known).await? {
         Some(_) => route::current_catalogue(engine).await,
         None => Ok(known),

@@ -22,7 +22,7 @@ use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route, volume_state};
+use crate::peers::{lookup, route, standing, volume_state};
 use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
@@ -188,6 +188,7 @@ pub(super) async fn delete(
     };
     engine.meta.execute(&command).await?;
     let deadline = Instant::now() + TIMEOUT;
+    standing::record_change(engine, &catalogue, group).await;
     // One that clones need is hidden, and goes when they are whole.
     let is_there = || {
         engine

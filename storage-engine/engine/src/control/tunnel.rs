@@ -4,6 +4,7 @@ use std::pin::Pin;
 
 use cairn_api::control::NbdBytes;
 use cairn_client::tunnel;
+use cairn_core::event::Machine;
 use cairn_iscsi::Established;
 use cairn_tls::Peer;
 use tokio::net::UnixStream;
@@ -17,10 +18,17 @@ use crate::tasks::spawn_boxed;
 /// What the engine sends.
 pub(super) type Outgoing = Pin<Box<dyn Stream<Item = Result<NbdBytes, Status>> + Send>>;
 
+/// An NBD connection that has come as a call.
+pub struct Tunnelled {
+    pub(crate) socket: UnixStream,
+    /// The caller's.
+    pub(crate) machine: Machine,
+}
+
 /// Makes a connection of the call, and gives it to `listener`.
 pub(super) async fn open(
     config: &NbdConfig,
-    listener: &mpsc::Sender<UnixStream>,
+    listener: &mpsc::Sender<Tunnelled>,
     request: Request<Streaming<NbdBytes>>,
 ) -> Result<Outgoing, Status> {
     let is_nbd_open: bool = config.listen.is_some() && config.tls.as_ref().is_none_or(|tls| !tls.required);
@@ -29,9 +37,11 @@ pub(super) async fn open(
             "the data of volumes is only for callers with a certificate, and for those of control.socket: give the engines [tls], or ask on an engine's machine",
         ));
     }
-    let (near, far) = UnixStream::pair()?;
+    let peer: Option<&Peer> = request.extensions().get::<Peer>();
+    let machine: Machine = peer.map_or(Machine::Own, |peer| Machine::of(peer.address.ip(), None));
+    let (near, socket) = UnixStream::pair()?;
     listener
-        .send(far)
+        .send(Tunnelled { socket, machine })
         .await
         .map_err(|_| Status::unavailable("this engine is about to stop"))?;
     Ok(connect(near, request.into_inner()))

@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 
 use crate::disks::{AskError, DiskThread, ask};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route};
+use crate::peers::{lookup, route, standing};
 use crate::state::Engine;
 use crate::state::channels::Client;
 
@@ -31,7 +31,7 @@ pub(super) enum Found {
 /// A request is passed on once. If the leader has changed by then, its client asks again.
 pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, name: &str) -> Result<Found, Status> {
     route::require_cluster(engine)?;
-    let catalogue: Arc<Catalogue> = route::catalogue_soon(engine).await?;
+    let catalogue: Arc<Catalogue> = standing::catalogue_for(engine, name).await?;
     let volume: VolumeRecord = lookup::volume(&catalogue, name)?.clone();
     let survey: Survey = survey::survey(engine, &catalogue, Some(&volume)).await;
     let no_leader = || Status::unavailable(format!("volume '{name}' has no leader now"));

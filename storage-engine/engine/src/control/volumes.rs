@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{attach, bin};
-use crate::peers::{feature_gates, lookup, route, survey, volume_state};
+use crate::peers::{feature_gates, lookup, route, standing, survey, volume_state};
 use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
@@ -122,6 +122,7 @@ pub(super) async fn delete(
         engine.signals.wake();
     }
     let deadline = Instant::now() + DELETE_TIMEOUT;
+    let is_recorded: bool = standing::record_change(engine, &catalogue, volume.group).await;
     let is_there = |group| {
         let view = engine.meta.view();
         view.volumes
@@ -131,17 +132,26 @@ pub(super) async fn delete(
     while is_there(volume.group) && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
     }
-    let warning: String = match volume_state::of(&catalogue, &volume, &survey::Survey::default()).role {
-        Role::None => String::new(),
-        Role::Primary | Role::Standby => format!(
-            "volume '{}' was part of a copy. If this cluster is its primary, no round is sent until you undelete the volume, or leave it out with `cairn copy set`",
-            volume.name
-        ),
-    };
     Ok(api::DeleteVolumeReply {
-        warning,
+        warning: warning(&catalogue, &volume, is_recorded),
         binned_until_unix_s: binned.map_or(0, |binned| binned.until_unix_s),
     })
+}
+
+/// What whoever has deleted a volume has to know.
+fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool) -> String {
+    let (name, mut sentences): (&str, Vec<String>) = (&volume.name, Vec::new());
+    if volume_state::of(catalogue, volume, &survey::Survey::default()).role != Role::None {
+        sentences.push(format!(
+            "volume '{name}' was part of a copy. If this cluster is its primary, no round is sent until you undelete the volume, or leave it out with `cairn copy set`"
+        ));
+    }
+    if !is_recorded {
+        sentences.push(format!(
+            "the replicas of volume '{name}' have no quorum, and have not recorded its deletion. If they return while the meta group is unreachable, they still serve it"
+        ));
+    }
+    sentences.join("; ")
 }
 
 /// A volume that somebody writes is not deleted by accident, nor one of which nobody can tell.

@@ -1,51 +1,86 @@
 //! What every frontend needs: which volume a name means, who may use it, its key, and the disk's thread that serves it.
 
+use std::fmt;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::block::{DeviceInfo, FrontendSession};
 use cairn_api::client::ClientId;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::ByteSize;
 use cairn_catalogue::{Catalogue, SnapshotPhase, SnapshotRecord, VolumeRecord};
-use cairn_core::event::Command;
+use cairn_core::event::{Admission, Command, Machine};
 use cairn_crypto::VolumeCipher;
 use cairn_reactor::Opening;
 use cairn_tls::{Identity, Role};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::export_name::{Opener, parse_export};
+use super::since::{self, Entrant};
 use super::successor;
-use crate::control::attach::{self, Opener};
 use crate::control::encryption;
 use crate::control::sleep;
 use crate::disks::DiskThread;
 use crate::keys::Keyring;
-use crate::peers::route;
+use crate::peers::{route, standing};
 use crate::state::Engine;
 
-/// Where a client of `nbd.socket` is.
-pub(super) const LOCAL: &str = "unix socket";
 /// How long a client waits for a leader to be known. Being refused is final for most clients.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it waits while this engine reads its disks: large ones take minutes.
+/// How long it waits while this engine reads its disks, or other machines start after a power failure: both take minutes.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between two looks whether the client can be served by now.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Between a volume's name and a snapshot's in the name of an export. Neither has one.
 const SNAPSHOT_MARK: char = '@';
 
+/// How a client has reached this engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Source {
+    /// Through `nbd.socket`.
+    Socket,
+    /// Over TCP, from this address.
+    Network(SocketAddr, Machine),
+    /// Through the control API.
+    Tunnel(Machine),
+    /// By an iSCSI login. The target orders its initiators itself.
+    Iscsi,
+}
+
+impl Source {
+    const fn machine(self) -> Machine {
+        match self {
+            Self::Socket | Self::Iscsi => Machine::Own,
+            Self::Network(_, machine) | Self::Tunnel(machine) => machine,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Socket => f.write_str("unix socket"),
+            Self::Network(address, _) => address.fmt(f),
+            Self::Tunnel(_) => f.write_str("control API"),
+            Self::Iscsi => f.write_str("iSCSI"),
+        }
+    }
+}
+
 /// An export that a client asked about.
 struct LookedUp {
-    /// The name that it was asked for by: the volume's, or `VOLUME@SNAPSHOT`.
+    /// Its canonical name: the volume's, or `VOLUME@SNAPSHOT`. That of a local reader also says what it has opened.
     export: String,
     volume: VolumeRecord,
     /// What the volume is encrypted with; a snapshot keeps its volume's key.
     cipher: Option<Arc<VolumeCipher>>,
     /// Who asked, if it named itself.
     client: Option<ClientId>,
-    /// The whole name that was asked for, if it means the same at every engine: one without a client stands for this node.
+    admission: Admission,
+    /// The name under which the relay can continue the connection at another engine.
     portable: Option<String>,
 }
 
@@ -66,6 +101,8 @@ enum Miss {
     Final(Refusal),
     /// The group's leader, or the catalogue's, is not known yet.
     NoLeader(String),
+    /// Neither of them has confirmed this engine's copy of the catalogue.
+    Unconfirmed(String),
     /// This engine still reads its disks.
     Starting,
 }
@@ -89,6 +126,7 @@ impl From<Status> for Miss {
 /// Answers a negotiation's questions from the catalogue.
 pub(super) struct Lookups<'a> {
     engine: &'a Arc<Engine>,
+    source: Source,
     /// Who the client is, if its certificate says that in the cluster's terms.
     pub(super) identity: Option<Identity>,
     /// A client that only asks about a volume does not wake it.
@@ -98,9 +136,10 @@ pub(super) struct Lookups<'a> {
 }
 
 impl<'a> Lookups<'a> {
-    pub(super) const fn new(engine: &'a Arc<Engine>) -> Self {
+    pub(super) const fn new(engine: &'a Arc<Engine>, source: Source) -> Self {
         Self {
             engine,
+            source,
             identity: None,
             is_entering: true,
             last: None,
@@ -113,13 +152,13 @@ impl<'a> Lookups<'a> {
         socket: OwnedFd,
         session: Box<dyn FrontendSession>,
         info: DeviceInfo,
-        remote: &str,
     ) -> Result<(), String> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
             volume,
             cipher,
             client,
+            admission,
             portable,
             ..
         } = self
@@ -128,23 +167,22 @@ impl<'a> Lookups<'a> {
             .ok_or_else(|| format!("export '{}' was entered without having been looked up", info.name))?;
         let disk = engine.disk_for(&volume).ok_or("no disk of this engine serves")?;
         let thread = engine.disks.thread_of(disk).ok_or("the disk's thread has just ended")?;
-        tracing::info!(remote, export = info.name, %disk, "a client");
+        tracing::info!(remote = self.source.to_string(), export = info.name, %disk, "a client");
         let opening = Opening {
             info,
             spec: volume.present_spec(),
             cipher,
             client,
-            successor: portable
-                .filter(|_| remote == LOCAL)
-                .map(|export| successor::relay(engine, volume.group, export)),
+            admission,
+            successor: portable.map(|export| successor::relay(engine, volume.group, export)),
         };
         adopt(engine, &*thread, socket, session, opening, volume.update());
         Ok(())
     }
 
-    /// The volume that was looked up last, and its cipher.
-    pub(super) fn into_volume(self) -> Option<(VolumeRecord, Option<Arc<VolumeCipher>>)> {
-        self.last.map(|last| (last.volume, last.cipher))
+    /// The volume that was looked up last, its cipher, and the connection's admission to it.
+    pub(super) fn into_volume(self) -> Option<(VolumeRecord, Option<Arc<VolumeCipher>>, Admission)> {
+        self.last.map(|last| (last.volume, last.cipher, last.admission))
     }
 
     /// The names and descriptions of the exports that the client may use.
@@ -181,6 +219,7 @@ impl<'a> Lookups<'a> {
                 Ok(info) => return Ok(info),
                 Err(Miss::Final(refusal)) => return Err(refusal),
                 Err(Miss::NoLeader(reason)) => (LEADER_TIMEOUT, reason),
+                Err(Miss::Unconfirmed(reason)) => (START_TIMEOUT, reason),
                 Err(Miss::Starting) => (START_TIMEOUT, "this engine still reads its disks".to_owned()),
             };
             if begun.elapsed() >= patience {
@@ -190,9 +229,8 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
-        self.last = None;
-        let (name, opener) = attach::parse_export(export).map_err(Refusal::Refused)?;
+    /// A catalogue that is right about what the export's name means.
+    async fn catalogue_for(&self, name: &str, opener: Opener) -> Result<Arc<Catalogue>, Miss> {
         if self.engine.signals.is_draining() {
             return Err(Refusal::ShuttingDown.into());
         }
@@ -202,13 +240,40 @@ impl<'a> Lookups<'a> {
         if self.engine.disks.is_starting() {
             return Err(Miss::Starting);
         }
-        let is_admitted =
-            |volume: &VolumeRecord| !matches!(opener, Opener::Sharer(id) if volume.sharing.client(id).is_none());
-        let has = |known: &Catalogue| find(known, name, None).is_ok_and(|(volume, _)| is_admitted(volume));
-        let catalogue = route::catalogue_with(self.engine, has).await?;
+        let has = |known: &Catalogue| find(known, name, None).is_ok_and(|(volume, _)| is_admitted(volume, opener));
+        if opener == Opener::Unconfirmed {
+            return Ok(route::catalogue_with(self.engine, has).await?);
+        }
+        let known: route::Known = standing::find(self.engine, has).await?;
+        match name.split_once(SNAPSHOT_MARK) {
+            None => standing::confirm(self.engine, known, name, &[])
+                .await
+                .map_err(|status| Miss::Unconfirmed(status.message().to_owned())),
+            Some((volume, snapshot)) => standing::confirm(self.engine, known, volume, &[snapshot])
+                .await
+                .map_err(|status| {
+                    Miss::NoLeader(format!(
+                        "{}. To read the snapshot that this engine knows by that name, open '{name},catalogue=local'",
+                        status.message()
+                    ))
+                }),
+        }
+    }
+
+    async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
+        self.last = None;
+        let (name, opener) = parse_export(export).map_err(Refusal::Refused)?;
+        let catalogue: Arc<Catalogue> = self.catalogue_for(name, opener).await?;
         let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
-        if !is_admitted(volume) {
+        let snapshot_id: Option<SnapshotId> = snapshot.map(|snapshot| snapshot.id);
+        if !is_admitted(volume, opener) {
             return Err(Refusal::Refused(format!("'{export}' was detached, or attached again")).into());
+        }
+        check_opener(name, opener, snapshot_id)?;
+        if let Opener::Returning(pin) = opener
+            && since::is_outdated(self.engine, &catalogue, pin, volume, snapshot_id).await
+        {
+            return Err(Refusal::Unknown.into());
         }
         if snapshot.is_none()
             && self.is_entering
@@ -223,41 +288,61 @@ impl<'a> Lookups<'a> {
             return Err(Refusal::Refused("no disk of this engine serves now".to_owned()).into());
         }
         let cipher = current_cipher(self.engine, &catalogue, volume).await?;
-        if opener == Opener::Background && snapshot.is_none() {
-            let reason: String =
-                format!("'priority=background' is for snapshots, and '{name}' is a volume: read '{name}@SNAPSHOT'");
-            return Err(Refusal::Refused(reason).into());
-        }
-        let mut client = None;
-        if let Opener::Client(named) | Opener::Sharer(named) = opener {
-            client = Some(named);
-            if snapshot.is_some() {
-                let reason = "a snapshot is read without naming oneself";
-                return Err(Refusal::Refused(reason.to_owned()).into());
-            }
-        }
-        if let Opener::Client(named) = opener {
-            attach::renew(self.engine, volume, named, export).await?;
-        }
+        let client: Option<ClientId> = match opener {
+            Opener::Client(named) | Opener::Sharer(named) => Some(named),
+            _ => None,
+        };
+        let entrant: Entrant<'_> = Entrant {
+            export,
+            opener,
+            volume,
+            snapshot: snapshot_id,
+            may_be_relayed: self.is_entering && self.source == Source::Socket,
+        };
+        let (since, portable) = since::bind(self.engine, &catalogue, entrant).await?;
+        let is_reader: bool = matches!(opener, Opener::Reader | Opener::Returning(_));
+        let canonical: String = portable
+            .clone()
+            .filter(|_| is_reader)
+            .unwrap_or_else(|| name.to_owned());
         self.last = Some(LookedUp {
-            export: name.to_owned(),
+            export: canonical.clone(),
             volume: volume.clone(),
             cipher,
             client,
-            portable: (client.is_some() || opener == Opener::Reader).then(|| export.to_owned()),
+            admission: Admission {
+                machine: self.source.machine(),
+                since,
+            },
+            portable,
         });
         Ok(DeviceInfo {
-            name: name.to_owned(),
+            name: canonical,
             description: snapshot.map_or_else(|| describe(volume), describe_snapshot),
             size_bytes: snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes),
-            read_only: snapshot.is_some()
-                || opener == Opener::Reader
-                || (client.is_none() && volume.sharing.is_active()),
-            snapshot: snapshot.map(|snapshot| snapshot.id),
+            read_only: snapshot.is_some() || is_reader || (client.is_none() && volume.sharing.is_active()),
+            snapshot: snapshot_id,
             background: opener == Opener::Background,
             shared: matches!(opener, Opener::Sharer(_)),
         })
     }
+}
+
+/// A client that shares the volume is let in only while it is attached.
+fn is_admitted(volume: &VolumeRecord, opener: Opener) -> bool {
+    !matches!(opener, Opener::Sharer(id) if volume.sharing.client(id).is_none())
+}
+
+/// Whether what follows the name fits what the name means.
+fn check_opener(name: &str, opener: Opener, snapshot: Option<SnapshotId>) -> Result<(), Refusal> {
+    let only_snapshots =
+        |option: &str| format!("'{option}' is for snapshots, and '{name}' is a volume: read '{name}@SNAPSHOT'");
+    Err(Refusal::Refused(match (opener, snapshot) {
+        (Opener::Background, None) => only_snapshots("priority=background"),
+        (Opener::Unconfirmed, None) => only_snapshots("catalogue=local"),
+        (Opener::Client(_) | Opener::Sharer(_), Some(_)) => "a snapshot is read without naming oneself".to_owned(),
+        _ => return Ok(()),
+    }))
 }
 
 /// Gives a connection to a disk's thread, with the `update` that was current when its volume was looked up.

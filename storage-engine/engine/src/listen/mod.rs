@@ -3,6 +3,7 @@
 
 pub mod control;
 pub mod data;
+mod export_name;
 mod exports;
 mod greetings;
 pub mod iscsi;
@@ -11,6 +12,7 @@ pub mod nbd;
 pub mod nbd_tls;
 mod rate;
 mod resume;
+mod since;
 mod successor;
 
 use std::os::fd::OwnedFd;

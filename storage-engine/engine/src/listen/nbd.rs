@@ -8,17 +8,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::block::{FrontendSession as _, Want};
+use cairn_core::event::Machine;
 use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::exports::{LOCAL, Lookups, Refusal};
+use super::exports::{Lookups, Refusal, Source};
 use super::nbd_tls::NbdTls;
 use super::{RateLimit, resume};
+use crate::control::Tunnelled;
 use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
@@ -59,7 +61,7 @@ pub fn spawn(
     tasks: &mut JoinSet<()>,
     tcp: Option<(TcpListener, NbdTls)>,
     unix: Option<(UnixListener, PathBuf)>,
-) -> mpsc::Sender<UnixStream> {
+) -> mpsc::Sender<Tunnelled> {
     if let Some((listener, tls)) = tcp {
         tasks.spawn_boxed(serve_tcp(Arc::clone(engine), listener, tls));
     }
@@ -67,15 +69,15 @@ pub fn spawn(
         tasks.spawn_boxed(serve_unix(Arc::clone(engine), listener));
         tasks.spawn_boxed(resume::serve(Arc::clone(engine), path));
     }
-    let (sender, mut tunnels) = mpsc::channel::<UnixStream>(1);
+    let (sender, mut tunnels) = mpsc::channel::<Tunnelled>(1);
     let (engine, limit) = (Arc::clone(engine), Arc::new(RateLimit::new()));
     tasks.spawn_boxed(async move {
-        while let Some(stream) = tunnels.recv().await {
+        while let Some(Tunnelled { socket, machine }) = tunnels.recv().await {
             start(
                 &engine,
                 &limit,
-                stream,
-                "control API".to_owned(),
+                socket,
+                Source::Tunnel(machine),
                 TlsPolicy::Off,
                 super::hand_over_unix,
             );
@@ -92,11 +94,12 @@ async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, mut tls: NbdTls) 
             Ok((stream, remote)) => {
                 // Small requests wait for nothing; if the option is refused, the connection works all the same.
                 let _ = stream.set_nodelay(true);
+                let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
                 start(
                     &engine,
                     &limit,
                     stream,
-                    remote.to_string(),
+                    Source::Network(remote, machine),
                     tls.policy(),
                     super::hand_over_tcp,
                 );
@@ -116,7 +119,7 @@ async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
                     &engine,
                     &limit,
                     stream,
-                    LOCAL.to_owned(),
+                    Source::Socket,
                     TlsPolicy::Off,
                     super::hand_over_unix,
                 );
@@ -153,7 +156,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     engine: &Arc<Engine>,
     limit: &Arc<RateLimit>,
     stream: S,
-    remote: String,
+    remote: Source,
     policy: TlsPolicy,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) {
@@ -161,25 +164,25 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         report(
             &engine.metrics,
             limit,
-            &remote,
+            remote,
             &format!("{} connections are open already", engine.config.nbd.connections_max),
         );
         return;
     };
     let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
     spawn_boxed(async move {
-        if let Err(problem) = serve_one(&engine, stream, &remote, policy, hand_over).await {
-            report(&engine.metrics, &limit, &remote, &problem);
+        if let Err(problem) = serve_one(&engine, stream, remote, policy, hand_over).await {
+            report(&engine.metrics, &limit, remote, &problem);
         }
         drop(counted);
     });
 }
 
-fn report(metrics: &Metrics, limit: &RateLimit, remote: &str, problem: &str) {
+fn report(metrics: &Metrics, limit: &RateLimit, remote: Source, problem: &str) {
     metrics.nbd_refused.fetch_add(1, Ordering::Relaxed);
     if let Some(suppressed) = limit.allow() {
         tracing::warn!(
-            remote,
+            remote = remote.to_string(),
             suppressed,
             problem,
             "an NBD connection ended before its transmission"
@@ -190,12 +193,12 @@ fn report(metrics: &Metrics, limit: &RateLimit, remote: &str, problem: &str) {
 async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     engine: &Arc<Engine>,
     mut stream: S,
-    remote: &str,
+    remote: Source,
     policy: TlsPolicy,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) -> Result<(), String> {
     let mut session = Session::new(policy);
-    let mut lookups = Lookups::new(engine);
+    let mut lookups = Lookups::new(engine, remote);
     let negotiation = negotiate(&mut stream, &mut session, &mut lookups).await;
     negotiation.map_err(|error| error.to_string())?;
     let Some(info) = session.export().cloned() else {
@@ -206,7 +209,7 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let socket: OwnedFd = hand_over(stream).map_err(|error| error.to_string())?;
     let span = tracing::info_span!("nbd", tls = session.is_encrypted());
-    span.in_scope(|| lookups.serve(socket, Box::new(session), info, remote))
+    span.in_scope(|| lookups.serve(socket, Box::new(session), info))
 }
 
 async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_api::block::DeviceInfo;
 use cairn_nbd::Session;
 
-use super::exports::{LOCAL, Lookups};
+use super::exports::{Lookups, Source};
 use crate::relay::transfer::{self, Connection, Inbox};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -33,15 +33,10 @@ async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), Stri
     if !connection.unread.is_empty() {
         return Err(format!("{export}: it is inside a request"));
     }
-    let mut lookups = Lookups::new(engine);
+    let mut lookups = Lookups::new(engine, Source::Socket);
     let info: DeviceInfo = lookups
         .lookup(export)
         .await
         .map_err(|refusal| format!("{export}: {refusal:?}"))?;
-    lookups.serve(
-        connection.socket.into(),
-        Box::new(Session::resumed(info.clone())),
-        info,
-        LOCAL,
-    )
+    lookups.serve(connection.socket.into(), Box::new(Session::resumed(info.clone())), info)
 }

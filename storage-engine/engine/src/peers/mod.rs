@@ -38,6 +38,7 @@ pub(crate) mod remains;
 pub(crate) mod report;
 pub mod route;
 pub(crate) mod snapshot_space;
+pub(crate) mod standing;
 pub mod survey;
 pub(crate) mod traffic;
 pub(crate) mod volume_state;

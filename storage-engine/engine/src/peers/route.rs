@@ -405,20 +405,34 @@ pub(crate) async fn serve_catalogue(
     })
 }
 
-/// [`catalogue_soon`] for who looks for something. What is known here will do only if it `has` that: this engine may have missed its making,
-/// and "there is none" is final for whoever hears it.
+/// A catalogue, and whose it is.
+pub(crate) enum Known {
+    /// The meta leader's, with all that was committed before it was asked for.
+    Current(Arc<Catalogue>),
+    /// This engine's, which may have missed any change.
+    Copy(Arc<Catalogue>),
+}
+
+/// [`known_with`] for who only shows what it finds. Whoever uses or changes a volume asks [`super::standing`].
 pub(crate) async fn catalogue_with(
     engine: &Arc<Engine>,
     has: impl Fn(&Catalogue) -> bool,
 ) -> Result<Arc<Catalogue>, Status> {
+    let (Known::Current(catalogue) | Known::Copy(catalogue)) = known_with(engine, has).await?;
+    Ok(catalogue)
+}
+
+/// The current catalogue if the leader answers soon. What is known here will do only if it `has` what is looked for: this engine may have
+/// missed its making, and "there is none" is final for whoever hears it.
+pub(super) async fn known_with(engine: &Arc<Engine>, has: impl Fn(&Catalogue) -> bool) -> Result<Known, Status> {
     let deadline: Instant = Instant::now() + FRESH_TIMEOUT;
     loop {
         if let Ok(Ok(catalogue)) = tokio::time::timeout_at(deadline, current_catalogue(engine)).await {
-            return Ok(catalogue);
+            return Ok(Known::Current(catalogue));
         }
         let view: Arc<Catalogue> = own_copy(engine)?;
         if has(&view) {
-            return Ok(view);
+            return Ok(Known::Copy(view));
         }
         if Instant::now() + PAUSE >= deadline {
             if let Some(why) = quorum::missing(engine).await {

@@ -37,6 +37,7 @@ mod resolve;
 mod sampling;
 mod snapshots;
 mod stalls;
+mod standings;
 pub mod sync;
 mod tell;
 pub(crate) mod tiers;

@@ -87,7 +87,7 @@ impl Relay {
         let mut client = UnixStream::from_std(socket)?;
         let engine: UnixStream = timeout(SEARCH_TIMEOUT, self.find_engine(&route))
             .await
-            .context("no engine serves it")?;
+            .context("no engine serves it")??;
         forward::until(&mut client, &unread, engine, self.own_engine_serves(&route.export)).await?;
         let back = Connection {
             socket: client.into_std()?,
@@ -98,8 +98,9 @@ impl Relay {
         Ok(tokio::task::spawn_blocking(move || back.send(&to)).await??)
     }
 
-    /// A connection to the export at another engine; where none serves, at the next one of this machine.
-    async fn find_engine(&self, route: &Route) -> UnixStream {
+    /// A connection to the export at another engine; where none serves, at the next one of this machine. Fails if the export does not
+    /// exist any more.
+    async fn find_engine(&self, route: &Route) -> Result<UnixStream> {
         loop {
             for address in route
                 .engines
@@ -111,8 +112,9 @@ impl Relay {
                 match self.open(address, &route.export).await {
                     Ok(stream) => {
                         tracing::info!(export = route.export, engine = address, "carrying a connection");
-                        return stream;
+                        return Ok(stream);
                     }
+                    Err(error) if error.downcast_ref().is_some_and(nbd::is_unknown) => return Err(error),
                     Err(error) => tracing::info!(export = route.export, engine = address, %error, "not served there"),
                 }
             }

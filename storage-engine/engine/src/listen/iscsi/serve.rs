@@ -20,7 +20,7 @@ use super::Failure;
 use crate::control::sharing;
 use crate::control::takeover;
 use crate::disks::DiskThread;
-use crate::listen::exports::{Lookups, adopt};
+use crate::listen::exports::{Lookups, Source, adopt};
 use crate::peers::route;
 use crate::state::Engine;
 use crate::state::targets::Service;
@@ -71,9 +71,9 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
         Some(name) => name,
         None => name_in(&*route::current_catalogue(engine).await?).ok_or_else(gone)?,
     };
-    let mut lookups: Lookups<'_> = Lookups::new(engine);
+    let mut lookups: Lookups<'_> = Lookups::new(engine, Source::Iscsi);
     let info: DeviceInfo = lookups.lookup(&name).await.map_err(Failure::unavailable)?;
-    let (volume, cipher) = lookups.into_volume().ok_or_else(gone)?;
+    let (volume, cipher, admission) = lookups.into_volume().ok_or_else(gone)?;
     let is_meant = |export: &&Export| export.target == login.target && export.admits(&login.initiator);
     let export: &Export = volume.sharing.iscsi.as_deref().filter(is_meant).ok_or_else(gone)?;
     let thread: Arc<dyn DiskThread> = engine
@@ -117,6 +117,7 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
             spec: volume.present_spec(),
             cipher,
             client: Some(own.id().ok_or_else(gone)?),
+            admission,
             successor: None,
         },
         thread: service.thread,

@@ -1,0 +1,139 @@
+//! What follows a volume's or a snapshot's name in the name of an export, and says who opens it.
+
+use std::fmt;
+
+use cairn_api::client::ClientId;
+use cairn_api::ids::{Epoch, GroupId, SnapshotId};
+
+/// Who opens an export, by the export's name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Opener {
+    /// Somebody who does not name himself.
+    Anybody,
+    /// A client that does.
+    Client(ClientId),
+    /// One of those that share the volume.
+    Sharer(ClientId),
+    /// One that reads, and can do nothing else.
+    Reader,
+    /// Such a one that connects again, or whose connection the relay carries from engine to engine.
+    Returning(Pin),
+    /// One that reads a snapshot, and gives way to other clients.
+    Background,
+    /// One that reads a snapshot as this engine's copy of the catalogue names it, even if nobody can confirm that.
+    Unconfirmed,
+}
+
+/// What a reader has opened. It is in the export's canonical name, under which the reader gets the same again or nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Pin {
+    /// The volume, in the history of this epoch.
+    Volume(GroupId, Epoch),
+    Snapshot(GroupId, SnapshotId),
+}
+
+impl Pin {
+    fn parse(text: &str) -> Option<Self> {
+        let (group, rest): (&str, &str) = text.strip_prefix("access=read,volume=")?.split_once(',')?;
+        let (group, (key, number)): (GroupId, (&str, &str)) = (GroupId(group.parse().ok()?), rest.split_once('=')?);
+        match key {
+            "epoch" => Some(Self::Volume(group, Epoch(number.parse().ok()?))),
+            "snapshot" => Some(Self::Snapshot(group, SnapshotId(number.parse().ok()?))),
+            _ => None,
+        }
+    }
+
+    /// Whether it is of this volume, or of this snapshot of it.
+    pub(super) fn is_of(self, group: GroupId, snapshot: Option<SnapshotId>) -> bool {
+        match self {
+            Self::Volume(own, _) => (own, None) == (group, snapshot),
+            Self::Snapshot(own, id) => (own, Some(id)) == (group, snapshot),
+        }
+    }
+}
+
+/// As it follows the name and its comma.
+impl fmt::Display for Pin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(group, epoch) => write!(f, "access=read,volume={},epoch={}", group.get(), epoch.get()),
+            Self::Snapshot(group, id) => write!(f, "access=read,volume={},snapshot={}", group.get(), id.get()),
+        }
+    }
+}
+
+/// The volume's name in the name of an export, and who opens it.
+pub(super) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
+    let Some((volume, rest)) = export.split_once(',') else {
+        return Ok((export, Opener::Anybody));
+    };
+    let opener: Opener = match (rest, Pin::parse(rest)) {
+        ("access=read", _) => Opener::Reader,
+        ("priority=background", _) => Opener::Background,
+        ("catalogue=local", _) => Opener::Unconfirmed,
+        (_, Some(pin)) => Opener::Returning(pin),
+        _ if rest.starts_with("shared=") => Opener::Sharer(parse_client(rest)?),
+        _ => Opener::Client(parse_client(rest)?),
+    };
+    Ok((volume, opener))
+}
+
+fn parse_client(rest: &str) -> Result<ClientId, String> {
+    let parts: Option<(&str, &str)> = rest
+        .strip_prefix("client=")
+        .or_else(|| rest.strip_prefix("shared="))
+        .and_then(|rest| rest.split_once(",generation="));
+    let Some((client, generation)) = parts else {
+        return Err(format!(
+            "'{rest}' after the volume's name is not 'client=NAME,generation=NUMBER', 'access=read', 'priority=background' or 'catalogue=local'"
+        ));
+    };
+    let generation: u64 = generation
+        .parse()
+        .map_err(|_| format!("'{generation}' is not a valid generation: it must be a number"))?;
+    ClientId::new(client, generation).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pin_comes_back_as_it_was_and_fits_nothing_else() {
+        let (group, id) = (GroupId(7), SnapshotId(3));
+        for (pin, snapshot) in [
+            (Pin::Volume(group, Epoch(3)), None),
+            (Pin::Snapshot(group, id), Some(id)),
+        ] {
+            assert_eq!(
+                parse_export(&format!("data,{pin}")),
+                Ok(("data", Opener::Returning(pin)))
+            );
+            assert!(pin.is_of(group, snapshot));
+            assert!(!pin.is_of(GroupId(8), snapshot) && !pin.is_of(group, Some(SnapshotId(4))));
+        }
+    }
+
+    #[test]
+    fn an_export_names_a_volume_and_perhaps_a_client() {
+        assert_eq!(parse_export("data"), Ok(("data", Opener::Anybody)));
+        assert_eq!(parse_export("data@monday"), Ok(("data@monday", Opener::Anybody)));
+        assert_eq!(parse_export("data,access=read"), Ok(("data", Opener::Reader)));
+        let client = ClientId::new("node-1.example", 7).unwrap();
+        assert_eq!(
+            parse_export("data,client=node-1.example,generation=7"),
+            Ok(("data", Opener::Client(client)))
+        );
+        for bad in [
+            "data,",
+            "data,client=a",
+            "data,access=write",
+            "data,access=read,volume=7",
+            "data,client=a,generation=x",
+            "data,client=a,generation=0",
+            "data,generation=1,client=a",
+        ] {
+            assert!(parse_export(bad).is_err(), "{bad}");
+        }
+    }
+}
