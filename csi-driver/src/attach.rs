@@ -146,7 +146,8 @@ impl Claim {
     }
 }
 
-/// For one that only reads. It takes the volume from nobody, and nobody can take it away: what it sees may change under it.
+/// For one that only reads. It takes the volume from nobody, and a writer may change what it sees. A revert, a copy's round or a salvage
+/// ends it.
 ///
 /// # Errors
 /// `NOT_FOUND` if there is no such volume.

@@ -19,12 +19,14 @@ pub(super) struct Export {
     pub(super) size_bytes: u64,
     /// The transmission flags.
     pub(super) flags: u16,
+    /// Its canonical name.
+    pub(super) name: String,
 }
 
 /// Connects to the export `name` of the engine that listens on `socket`.
 ///
 /// # Errors
-/// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection.
+/// A [refusal](cairn_client::nbd::refusal) with its reason; else what went wrong with the connection.
 pub(super) fn connect(socket: &Path, name: &str) -> io::Result<Export> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
@@ -37,7 +39,7 @@ pub(super) fn connect(socket: &Path, name: &str) -> io::Result<Export> {
         .to_vec();
     hello.extend(go(name)?);
     stream.write_all(&hello)?;
-    let (mut size_bytes, mut flags) = (0, 0);
+    let (mut size_bytes, mut flags, mut name) = (0, 0, name.to_owned());
     loop {
         let (kind, data) = answer(&mut stream)?;
         match kind {
@@ -46,11 +48,11 @@ pub(super) fn connect(socket: &Path, name: &str) -> io::Result<Export> {
                 size_bytes = data[2..10].iter().fold(0, |value, byte| value << 8 | u64::from(*byte));
                 flags = u16::from_be_bytes([data[10], data[11]]);
             }
-            reply_code::INFO => {}
-            kind if kind & reply_code::ERROR != 0 => {
-                let reason = String::from_utf8_lossy(&data).into_owned();
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+            reply_code::INFO if data.starts_with(&info::NAME.to_be_bytes()) => {
+                name = String::from_utf8_lossy(&data[2..]).into_owned();
             }
+            reply_code::INFO => {}
+            kind if kind & reply_code::ERROR != 0 => return Err(cairn_client::nbd::refusal(kind, &data)),
             kind => return Err(broken(&format!("an answer of type {kind}"))),
         }
     }
@@ -60,18 +62,20 @@ pub(super) fn connect(socket: &Path, name: &str) -> io::Result<Export> {
         stream,
         size_bytes,
         flags,
+        name,
     })
 }
 
-/// `NBD_OPT_GO` without requests for information.
+/// `NBD_OPT_GO` with a request for the export's canonical name.
 fn go(name: &str) -> io::Result<Vec<u8>> {
     let length = |bytes: usize| u32::try_from(bytes).map_err(|_| broken("a name without end"));
     let mut option = OPTION_MAGIC.to_be_bytes().to_vec();
     option.extend(option_code::GO.to_be_bytes());
-    option.extend(length(4 + name.len() + 2)?.to_be_bytes());
+    option.extend(length(4 + name.len() + 4)?.to_be_bytes());
     option.extend(length(name.len())?.to_be_bytes());
     option.extend(name.as_bytes());
-    option.extend(0u16.to_be_bytes());
+    option.extend(1u16.to_be_bytes());
+    option.extend(info::NAME.to_be_bytes());
     Ok(option)
 }
 

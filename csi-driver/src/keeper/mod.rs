@@ -203,6 +203,7 @@ impl Keeper {
 
     /// Connects, after a break with the engine's word that the volume is this node's still. Asks until an engine answers, and calls
     /// `give_up_waiting` if none has for long. `None` once somebody else has the volume: who connected again would write beside him.
+    /// For a reader, once the volume's content was replaced.
     fn connect(&self, is_first: bool, connections: usize, give_up_waiting: impl Fn()) -> Option<Vec<Export>> {
         let start = Instant::now();
         let mut is_over = false;
@@ -211,7 +212,7 @@ impl Keeper {
         loop {
             // Who only reads holds nothing that could have been taken away.
             if planned.is_reader() {
-                attachment = Some(planned.clone());
+                attachment = Some(lock(&self.plan).attachment.clone());
             }
             let tried = match attachment.take() {
                 Some(attachment) => Ok(Some(attachment)),
@@ -227,6 +228,13 @@ impl Keeper {
                     self.say(State::Serving, "");
                     return Some(exports);
                 }
+                Err(error) if planned.is_reader() && cairn_client::nbd::is_unknown(&error) => {
+                    self.say(
+                        State::Fenced,
+                        "the volume was deleted, or its content was replaced, while it was mounted",
+                    );
+                    return None;
+                }
                 Err(error) => self.say(State::Connecting, &error.to_string()),
             }
             if !is_over && start.elapsed() > DEAD_TIME_MAX {
@@ -240,8 +248,19 @@ impl Keeper {
 
     fn exports(&self, attachment: &Attachment, connections: usize) -> io::Result<Vec<Export>> {
         let socket = lock(&self.plan).nbd_socket.clone();
-        let connect = |_| handshake::connect(&socket, &attachment.export);
-        (0..connections).map(connect).collect()
+        let mut name: String = attachment.export.clone();
+        let mut connect = || -> io::Result<Export> {
+            let export: Export = handshake::connect(&socket, &name)?;
+            // A reader's canonical name adds the history that it has begun to cache. Under that name it gets no other.
+            if attachment.is_reader() && export.name.starts_with(&format!("{name},")) {
+                name.clone_from(&export.name);
+                let mut plan = lock(&self.plan);
+                plan.attachment.export.clone_from(&name);
+                plan.save(&self.dir)?;
+            }
+            Ok(export)
+        };
+        (0..connections).map(|_| connect()).collect()
     }
 
     /// Asks for the volume again. What was asked for is written down first: an answer can be lost, and the same request repeated.

@@ -1,7 +1,8 @@
 //! Volumes that are only read: by any number of nodes, and by devices that take no writes.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
@@ -50,6 +51,30 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_neither_writes()
         let attached = &cluster.volume("copy")?["attached_to"];
         ensure!(attached.is_null(), "a reader holds the volume: {attached}");
         pods.iter().try_for_each(|pod| pod.stop())
+    })
+}
+
+#[test]
+fn a_reader_s_device_outlasts_its_engine_and_not_a_revert() -> Result<()> {
+    crate::pod::with_node(|cluster, node| {
+        cluster.create_volume("data", 16 * MIB)?;
+        cluster.json(&["snapshot", "create", "data", "--name", "s"])?;
+        let mut pod = Pod::new(node, "data", "")?;
+        pod.mode = Mode::MultiNodeReaderOnly;
+        pod.start()?;
+        let device: File = File::open(pod.path())?;
+        // Each is beyond what the kernel has read ahead.
+        let read = |mib: u64| device.read_exact_at(&mut [0; 4096], mib * MIB);
+        cluster.engines[0].kill()?;
+        cluster.start_engines()?;
+        read(6)?;
+        cluster.json(&["volume", "revert", "data", "--to", "s"])?;
+        ensure!(read(11).is_err(), "the device goes on in another history");
+        drop(device);
+        pod.stop()?;
+        pod.start()?;
+        ensure!(fs::read(pod.path())?.len() == 16 << 20, "another size");
+        pod.stop()
     })
 }
 
