@@ -76,6 +76,10 @@ impl Finding {
 
     pub(crate) fn to_shell(&self) -> String {
         let (prelude, lines): (&str, String) = (include_str!("prelude.sh"), self.script.join("\n"));
+        let prelude: String = match self.script.iter().any(|line| line.starts_with("leave ")) {
+            true => prelude.replace(r#"[east]="0 1 2 3""#, r#"[east]="0 1 2""#),
+            false => prelude.to_owned(),
+        };
         let comment: String = self.to_string().replace('\n', " ");
         format!("{prelude}{lines}\n# {comment}\n{}\n", self.violation.check)
     }

@@ -4,6 +4,7 @@
 //! shrunk to a few steps, and written as a shell script. RFC 0018 has the rules.
 #![forbid(unsafe_code)]
 
+mod absences;
 #[cfg(test)]
 mod commands;
 mod coverage;

@@ -20,7 +20,7 @@ const PROGRAMS: [&str; 2] = ["cairn-engine", "cairn"];
 /// A name, a file below `storage-engine`, an expression that occurs once in it, and its wrong replacement.
 type Mutant = [&'static str; 4];
 
-/// Each with a short sequence that reaches it, in the form of [`crate::examples`].
+/// Each with a short sequence that reaches it, in the form of [`crate::examples`]. One without is left to the seeds.
 #[rustfmt::skip]
 const MUTANTS: &[(Mutant, &[(Site, Operation)])] = &[
     (["standby-gets-no-settings", "backup/worker/src/replication/standby.rs", "sender != cluster.id() || marks::is_empty(&volume)", "false"],
@@ -48,6 +48,8 @@ const MUTANTS: &[(Mutant, &[(Site, Operation)])] = &[
         &[(West, Snapshot), (West, DeleteForce), (West, Undelete)]),
     (["encrypted-volume-is-binned", "engine/src/control/bin.rs", "volume.encryption.is_some()", "false"],
         &[(East, CreateEncrypted), (East, Delete)]),
+    (["stale-catalogue-is-believed", "engine/src/peers/standing.rs", "feature_gates::are_known(engine, catalogue, Feature::Standing)", "false"],
+        &[]),
 ];
 
 fn mutate(source: &str, [name, file, right, wrong]: &Mutant) -> Result<String> {
@@ -69,7 +71,14 @@ fn path_of(tree: &Path, [_, file, ..]: &Mutant) -> PathBuf {
 /// A mistake's name, programs and short sequence.
 pub(crate) type Built = (&'static str, Binaries, Vec<Step>);
 
-pub(crate) fn build() -> Result<Vec<Built>> {
+/// All of them, or `only` the one of that name.
+pub(crate) fn build(only: Option<&str>) -> Result<Vec<Built>> {
+    let is_wanted = |([name, ..], _): &&(Mutant, &[(Site, Operation)])| only.is_none_or(|only| only == *name);
+    ensure!(
+        MUTANTS.iter().any(|own| is_wanted(&own)),
+        "there is no such mistake, but: {}",
+        Vec::from_iter(MUTANTS.iter().map(|([name, ..], _)| *name)).join(", ")
+    );
     apt::ensure(&[apt::RSYNC])?;
     let tree: PathBuf = target_dir().join("lifecycle/mutants");
     let target: PathBuf = tree.join("target");
@@ -101,7 +110,7 @@ pub(crate) fn build() -> Result<Vec<Built>> {
         }
         Ok((name, Binaries::in_dir(&tree.join(name))?, examples::steps(known)))
     };
-    MUTANTS.iter().map(install).collect()
+    MUTANTS.iter().filter(is_wanted).map(install).collect()
 }
 
 #[cfg(test)]

@@ -52,10 +52,26 @@ fn has_client(volume: &Value) -> bool {
     text(&volume["attached_to"]).len() > 1 && volume["attached_to"] != FENCE && volume["iscsi_target"].is_null()
 }
 
+fn has_writer(volume: &Value) -> bool {
+    text(&volume["attached_to"]).len() == 1 && volume["iscsi_target"].is_null()
+}
+
+/// A cluster that lacks an engine does not come to rest, but its volumes have leaders, and its clients leave.
+pub(crate) fn await_departures(world: &World, site: Site) -> Result<()> {
+    wait::until("all clients have left", world.timeout, || {
+        let listed: Value = world.ask(site, "volume list")?;
+        let is_busy = |volume: &&Value| {
+            volume["state"] != "deleting" && (has_writer(volume) || text(&volume["leader"]).is_empty())
+        };
+        let busy: Option<&Value> = items(&listed["volumes"]).find(is_busy);
+        ensure!(busy.is_none(), "{}", busy.unwrap_or(&Value::Null));
+        Ok(())
+    })
+}
+
 /// Clients have left, clones are flattened, and replicas are where they belong.
 fn is_at_rest(volume: &Value) -> bool {
     let is_flattening: bool = volume["origin"]["whole"] == false && volume["origin"]["backup"] != true;
-    let has_writer: bool = text(&volume["attached_to"]).len() == 1 && volume["iscsi_target"].is_null();
     let is_served: bool = volume["health"] == "healthy" && volume["served_bytes"] == volume["size_bytes"];
     // A leader that was just elected shows the attachment from before the entries that it has yet to apply.
     let is_current: bool = items(&volume["replicas"]).all(|replica| replica["applied"] == replica["last"]);
@@ -64,7 +80,7 @@ fn is_at_rest(volume: &Value) -> bool {
         && is_served
         && volume["joining"] == json!([])
         && !is_flattening
-        && !has_writer
+        && !has_writer(volume)
 }
 
 fn sorted(names: impl Iterator<Item = impl ToString>) -> Vec<String> {

@@ -15,7 +15,8 @@ names=(a b c d a)
 addresses() { for i in ${engines[$1]}; do printf '127.0.0.1:%s,' $((base + 10 * i)); done | sed 's/,$//'; }
 quiet() { CAIRN_CONFIG=$work/$1.toml "$bin/cairn" --engine "$(addresses "$1")" "${@:2}" </dev/null; }
 at() { echo "+ $*" && quiet "$@"; status=$?; }
-uri() { echo "nbd://127.0.0.1:$((base + 10 * ${engines[$1]%% *} + 2))/$2"; }
+declare -A gateway=([east]=0 [west]=4)
+uri() { echo "nbd://127.0.0.1:$((base + 10 * ${gateway[$1]} + 2))/$2"; }
 start() { for i in "$@"; do "$bin/cairn-engine" --config "$i.toml" >>"$i.log" 2>&1 & pids[$i]=$!; done; }
 stop() { for i in "$@"; do kill -KILL "${pids[$i]}" && wait "${pids[$i]}"; done 2>/dev/null; }
 await() { for _ in {1..300}; do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; }
@@ -25,6 +26,17 @@ is_settled() {
 }
 settle() { await is_settled "$1"; }
 restart() { stop ${engines[$1]}; start ${engines[$1]}; settle "$1"; }
+leave() { absent=$1 && gateway[east]=$((absent == 0)) && kill "${pids[$1]}" && wait "${pids[$1]}"; }
+return_first() { # COMMAND...: the absent engine starts before the others, and is used at once
+    local others=${engines[east]/$absent/}
+    stop $others; start "$absent"; gateway[east]=$absent
+    await quiet east node list
+    ("$@"; exit "${status:-0}") &
+    local client=$!
+    sleep 3; start $others; wait $client; status=$?
+    gateway[east]=0 absent= && settle east
+}
+read_all() { for name; do (timeout 60 nbdcopy "$(uri east "$name,access=read")" "first.$name" || rm -f "first.$name") & done 2>/dev/null; wait; }
 briefly() { timeout -s KILL "$1" env CAIRN_CONFIG="$work/$2.toml" "$bin/cairn" --engine "$(addresses "$2")" "${@:3}"; }
 interrupt() { briefly "$2" "$1" "${@:3}"; restart "$1"; }
 stall() {
@@ -38,7 +50,7 @@ delete_others() { # SITE VOLUME
         quiet "$1" snapshot delete "$2@$name" --now
     done
 }
-io() { echo "+ $*" && timeout 10 qemu-io -f raw -c "$3" "$(uri "$1" "$2")"; status=$?; settle "$1"; }
+io() { echo "+ $*" && timeout 20 qemu-io -f raw -c "$3" "$(uri "$1" "$2")"; status=$?; [ -n "${absent:-}" ] && sleep 1 || settle "$1"; }
 write() { # SITE VOLUME KIND NUMBER BLOCK
     for block in "$5" $(($5 + 1)); do yes "$3 $4 $block" | head -c 4096; done >data
     io "$1" "$2" "write -s data $(($5 * 4096)) 8192"

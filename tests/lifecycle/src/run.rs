@@ -20,8 +20,8 @@ use crate::examples::{self, EXAMPLES};
 use crate::finding::{Finding, Rule};
 use crate::shrink::shrink;
 use crate::step::{Operation, Step};
-use crate::trial::Trial;
-use crate::{mutants, sequence};
+use crate::trial::{self, Trial};
+use crate::{absences, mutants, sequence};
 
 /// While shrinking, a timeout only costs a longer script.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +47,9 @@ pub(crate) struct Options {
     /// Leave out the steps whose outcome depends on timing, such as kills in the middle of a command.
     #[arg(long)]
     steady: bool,
+    /// Run only the part of each seed in which an engine of three misses changes, and returns first.
+    #[arg(long)]
+    absences: bool,
     /// First replay the fixed examples.
     #[arg(long)]
     examples: bool,
@@ -54,6 +57,9 @@ pub(crate) struct Options {
     /// that was written for the mistake comes first.
     #[arg(long)]
     mutants: bool,
+    /// With --mutants, try only the mistake of this name.
+    #[arg(long, value_name = "NAME", requires = "mutants")]
+    mistake: Option<String>,
     /// How many shorter sequences to try for each new kind of finding.
     #[arg(long, value_name = "RUNS", default_value_t = 40)]
     shrink: usize,
@@ -145,7 +151,11 @@ fn catch_mutants(right: &Binaries, options: &Options) -> Result<()> {
         }
         Ok(Some(name))
     };
-    let results: Vec<Option<&str>> = in_parallel(options.jobs, mutants::build()?.into_iter(), catch)?;
+    let results: Vec<Option<&str>> = in_parallel(
+        options.jobs,
+        mutants::build(options.mistake.as_deref())?.into_iter(),
+        catch,
+    )?;
     let missed: Vec<&str> = results.iter().flatten().copied().collect();
     println!(
         "seeded mistakes caught: {} of {}",
@@ -183,14 +193,23 @@ fn in_parallel<T, R: Send>(
     })
 }
 
+/// A seed has two sequences, each on clusters of its own. Returns the first if that has findings, and else the last.
 fn try_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Trial> {
-    let mut trial: Trial = Trial::start(binaries, Duration::from_secs(options.timeout))?;
-    trial.is_steady = options.steady;
-    // Such as an engine that does not start again. The other seeds go on.
-    if let Err(error) = sequence::run(&mut trial, seed, options.steps) {
-        trial.report(Rule::Stuck, &format!("{error:#}"), "is_settled east && is_settled west");
+    let attempt = |engines: usize, sequence: &dyn Fn(&mut Trial) -> Result<()>| -> Result<Trial> {
+        let mut trial: Trial = Trial::start(binaries, engines, Duration::from_secs(options.timeout))?;
+        trial.is_steady = options.steady;
+        // Such as an engine that does not start again. The other seeds go on.
+        if let Err(error) = sequence(&mut trial) {
+            trial.report(Rule::Stuck, &format!("{error:#}"), "is_settled east && is_settled west");
+        }
+        Ok(trial)
+    };
+    let first: Trial = attempt(absences::ENGINES, &|trial| absences::run(trial, seed))?;
+    if options.absences || !first.findings.is_empty() {
+        return Ok(first);
     }
-    Ok(trial)
+    drop(first);
+    attempt(trial::ENGINES, &|trial| sequence::run(trial, seed, options.steps))
 }
 
 fn run_seed(binaries: &Binaries, options: &Options, seed: u64) -> Result<Ended> {

@@ -12,7 +12,7 @@ pub(crate) const SNAPSHOTS: [Name; 3] = ["s0", "s1", "s2"];
 /// A cluster. Both have the backup target `vault`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Site {
-    /// Four engines.
+    /// Four engines, or three in a sequence with [absences](Absence).
     East,
     /// One engine.
     West,
@@ -145,6 +145,16 @@ impl Operation {
     }
 }
 
+/// How a step begins or ends the time in which an engine of the east misses all changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    /// The engine with this index stops, and nothing else happens.
+    Begins(usize),
+    /// The other engines are killed. The absent one starts before them, and its clients connect at once: for the step's write, or else
+    /// to read all that there is or was.
+    Ends,
+}
+
 /// One operation with its arguments. It ignores those that it does not need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
@@ -157,6 +167,7 @@ pub(crate) struct Step {
     pub(crate) number: u32,
     /// The command and all engines of the site are killed so long after its start. Then it is repeated.
     pub(crate) kill_after_ms: Option<u64>,
+    pub(crate) absence: Option<Absence>,
 }
 
 impl Step {
@@ -168,11 +179,19 @@ impl Step {
             other: volume,
             number,
             kill_after_ms: None,
+            absence: None,
         }
     }
 
     pub(crate) const fn to(self, other: Name) -> Self {
         Self { other, ..self }
+    }
+
+    pub(crate) const fn with(self, absence: Absence) -> Self {
+        Self {
+            absence: Some(absence),
+            ..self
+        }
     }
 
     /// Which of two values it takes.

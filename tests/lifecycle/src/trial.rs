@@ -7,14 +7,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cairn_tests::Binaries;
 
+use crate::absences;
 use crate::coverage::Coverage;
 use crate::finding::{Finding, Rule, Violation};
 use crate::image::{Image, SECRET};
 use crate::model::{Content, Holder, Model, State};
-use crate::observation::Observation;
-use crate::step::{Name, Operation, Site, Step};
+use crate::observation::{self, Observation};
+use crate::step::{Absence, Name, Operation, SNAPSHOTS, Site, Step, VOLUMES};
 use crate::world::{Outcome, World, items};
 
+/// Of the east, unless the sequence has absences.
+pub(crate) const ENGINES: usize = 4;
 /// A request that needs the backup or a round waits for a worker, and none runs.
 const FILLING_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -39,9 +42,9 @@ fn after(models: &BTreeSet<Model>, step: &Step) -> BTreeSet<Model> {
 
 impl Trial {
     /// `timeout` bounds each command, and the time for which a promised step is repeated.
-    pub(crate) fn start(binaries: &Binaries, timeout: Duration) -> Result<Self> {
+    pub(crate) fn start(binaries: &Binaries, engines: usize, timeout: Duration) -> Result<Self> {
         Ok(Self {
-            world: World::start(binaries, timeout)?,
+            world: World::start(binaries, engines, timeout)?,
             models: [Model::default()].into(),
             states: BTreeSet::new(),
             is_steady: false,
@@ -53,7 +56,8 @@ impl Trial {
 
     /// Takes all steps, unless a finding ends the sequence.
     pub(crate) fn replay(binaries: &Binaries, timeout: Duration, steps: &[Step]) -> Result<Self> {
-        let mut trial: Self = Self::start(binaries, timeout)?;
+        let has_absence: bool = steps.iter().any(|step| step.absence.is_some());
+        let mut trial: Self = Self::start(binaries, if has_absence { absences::ENGINES } else { ENGINES }, timeout)?;
         steps.iter().try_for_each(|step| trial.take(*step))?;
         trial.search_plaintext()?;
         Ok(trial)
@@ -68,8 +72,9 @@ impl Trial {
         self.findings.iter().any(Finding::ends_sequence)
     }
 
+    /// Nothing is promised while an engine is absent.
     fn is_promised(&self, step: &Step) -> bool {
-        self.models.iter().all(|model| model.promises(step))
+        !self.world.has_absent() && self.models.iter().all(|model| model.promises(step))
     }
 
     pub(crate) fn take_if_it_changes(&mut self, step: Step) -> Result<()> {
@@ -120,6 +125,9 @@ impl Trial {
             return Ok(());
         }
         self.models = next;
+        if self.world.has_absent() {
+            return observation::await_departures(&self.world, step.site);
+        }
         self.observe(step.site);
         self.check_diagnosis(&step)
     }
@@ -156,6 +164,10 @@ impl Trial {
         if step.operation == Operation::Move {
             words = words.replace("{node}", &self.world.node_of(step)?);
         }
+        // The absent engine cannot drop its replica.
+        if words.starts_with("volume delete") && self.world.has_absent() {
+            words += " --no-wait";
+        }
         let copied: String = self.model()?.at(step.site).copied().join(" ");
         Ok(words.replace("{copied}", if copied.is_empty() { step.volume } else { &copied }))
     }
@@ -163,6 +175,11 @@ impl Trial {
     fn attempt(&mut self, step: &Step) -> Result<Outcome> {
         let words: String = self.words(step)?;
         Ok(match step.operation {
+            _ if let Some(Absence::Begins(engine)) = step.absence => {
+                self.world.leave(engine).map(|()| Outcome::Done)?
+            }
+            Operation::Write if step.absence.is_some() => self.world.return_to_write(step)?,
+            _ if step.absence.is_some() => self.return_to_read()?,
             Operation::Write | Operation::Trim => {
                 let volume = self.model()?.volume(step);
                 let is_secret: bool = volume.is_some_and(|own| own.data.is_encrypted);
@@ -191,6 +208,49 @@ impl Trial {
             Operation::Revert if step.kill_after_ms.is_none() => self.revert(step, &words),
             _ => self.world.run(step.site, &words),
         })
+    }
+
+    /// The returning engine may refuse a name. What it serves must be what the name means now.
+    fn return_to_read(&mut self) -> Result<Outcome> {
+        // A reader would wake these.
+        let is_whole = |name: &Name| {
+            let mut volumes = self
+                .models
+                .iter()
+                .filter_map(|model| model.at(Site::East).volumes.get(name));
+            volumes.all(|volume| volume.content == Content::Whole)
+        };
+        let volumes = VOLUMES.into_iter().filter(is_whole).map(|volume| (volume, None));
+        let snapshots = VOLUMES
+            .into_iter()
+            .flat_map(|volume| SNAPSHOTS.map(|snapshot| (volume, Some(snapshot))));
+        let names: Vec<(Name, Option<Name>)> = volumes.chain(snapshots).collect();
+        let export = |(volume, snapshot): &(Name, Option<Name>)| {
+            snapshot.map_or_else(|| (*volume).to_owned(), |snapshot| format!("{volume}@{snapshot}"))
+        };
+        let exports: Vec<String> = names.iter().map(export).collect();
+        let served: Vec<Option<Image>> = self.world.return_to_read(&exports)?;
+        for (((volume, snapshot), export), image) in names.into_iter().zip(exports).zip(served) {
+            let meant = |model: &Model| -> Option<Image> {
+                let cluster = model.at(Site::East);
+                match snapshot {
+                    None => Some(cluster.volumes.get(volume)?.data.image.clone()),
+                    Some(snapshot) => cluster.owners().get(volume)?.snapshots.get(snapshot).cloned(),
+                }
+            };
+            let expected: Vec<Image> = self.models.iter().filter_map(meant).collect();
+            if let Some(image) = image.filter(|image| !expected.contains(image)) {
+                let right: String = expected
+                    .first()
+                    .map_or_else(|| "a refusal".to_owned(), Image::to_string);
+                self.report(
+                    Rule::Content,
+                    &format!("the returning engine serves {export} as {image} instead of {right}"),
+                    &format!("[ ! -e 'first.{export}' ] || expect '{right}' \"$(describe 'first.{export}')\""),
+                );
+            }
+        }
+        Ok(Outcome::Done)
     }
 
     /// Follows the remedy for volumes that have different rounds.

@@ -1,5 +1,6 @@
 //! The two real clusters. All that changes them is also written down as a shell script.
 
+mod absence;
 mod procedures;
 
 use std::fs;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::command::Ran;
-use cairn_tests::nbd::{Client, Command, Dialect};
+use cairn_tests::nbd::{Address, Client, Command, Dialect};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, keys, s3, wait};
 use serde_json::Value;
 
@@ -50,6 +51,8 @@ pub(crate) struct World {
     pub(crate) timeout: Duration,
     pub(crate) script: Vec<String>,
     has_secrets: bool,
+    /// The engine of the east that misses all changes.
+    absent: Option<usize>,
 }
 
 fn start_cluster(binaries: &Binaries, engines: usize) -> Result<Cluster> {
@@ -63,12 +66,14 @@ fn start_cluster(binaries: &Binaries, engines: usize) -> Result<Cluster> {
 }
 
 impl World {
-    pub(crate) fn start(binaries: &Binaries, timeout: Duration) -> Result<Self> {
+    /// The east has so many `engines`.
+    pub(crate) fn start(binaries: &Binaries, engines: usize, timeout: Duration) -> Result<Self> {
         let world: Self = Self {
-            clusters: [start_cluster(binaries, 4)?, start_cluster(binaries, 1)?],
+            clusters: [start_cluster(binaries, engines)?, start_cluster(binaries, 1)?],
             timeout,
             script: Vec::new(),
             has_secrets: false,
+            absent: None,
         };
         fs::create_dir(world.vault())?;
         Site::ALL.into_iter().try_for_each(|site| world.add_target(site))?;
@@ -140,38 +145,15 @@ impl World {
 
     /// A write or a trim, by a client that stays no longer than `timeout`.
     pub(crate) fn write(&mut self, step: &Step, is_secret: bool, timeout: Duration) -> Outcome {
-        let Step {
-            site, volume, number, ..
-        } = *step;
         self.has_secrets |= is_secret;
-        let first: u32 = image::blocks_of(number).start;
-        let (command, data): (Command, Vec<u8>) = if step.operation == Operation::Write {
-            let kind: &str = image::kind(is_secret);
-            self.script
-                .push(format!("write {site} {volume} {kind} {number} {first}"));
-            let blocks = image::blocks_of(number).flat_map(|address| image::block(is_secret, number, address));
-            (Command::Write, blocks.collect())
-        } else {
-            self.script
-                .push(format!("io {site} {volume} 'discard {} 8192'", first * BLOCK));
-            (Command::Trim, Vec::new())
-        };
-        let dialect: Dialect = Dialect {
-            timeout,
-            ..Dialect::default()
-        };
-        let mut client: Client = match Client::connect_as(&self.at(site).engines[0].nbd_unix(), volume, dialect) {
-            Ok(client) => client,
-            Err(error) => return Outcome::Refused(format!("{error:#}")),
-        };
-        let outcome: Outcome = match client.call(command, (first * BLOCK).into(), 2 * BLOCK, &data) {
-            Ok(reply) if reply.error == 0 => Outcome::Done,
-            Ok(reply) => Outcome::Refused(format!("NBD error {}", reply.error)),
-            Err(error) => Outcome::Unknown(format!("{error:#}")),
-        };
-        // The engine may have closed the connection first.
-        let _ = client.disconnect();
-        outcome
+        self.script.push(line_of(step, is_secret));
+        write_through(&self.address(step.site), step, is_secret, timeout)
+    }
+
+    /// Where clients connect: at the first engine that runs.
+    fn address(&self, site: Site) -> Address {
+        let is_first_absent: bool = site == Site::East && self.absent == Some(0);
+        self.at(site).engines[usize::from(is_first_absent)].nbd_unix()
     }
 
     /// Adds labels until one is refused.
@@ -212,8 +194,7 @@ impl World {
     pub(crate) fn read(&self, site: Site, export: &str, bytes: &Value) -> Result<Image> {
         let bytes: u32 = bytes.as_u64().context("no size")?.try_into()?;
         wait::until(&format!("{export} can be read"), self.timeout, || {
-            let mut client: Client =
-                Client::connect(&self.at(site).engines[0].nbd_unix(), &format!("{export},access=read"))?;
+            let mut client: Client = Client::connect(&self.address(site), &format!("{export},access=read"))?;
             let data: Vec<u8> = client.read(0, bytes)?;
             client.disconnect()?;
             Ok(Image::parse(&data))
@@ -248,6 +229,44 @@ impl World {
         let [east, west] = Site::ALL.map(|site| self.at(site).dir().display());
         Ok(format!("{east} and {west}"))
     }
+}
+
+/// A write or a trim, as the script has it.
+fn line_of(step: &Step, is_secret: bool) -> String {
+    let Step {
+        site, volume, number, ..
+    } = *step;
+    let first: u32 = image::blocks_of(number).start;
+    match step.operation {
+        Operation::Write => format!("write {site} {volume} {} {number} {first}", image::kind(is_secret)),
+        _ => format!("io {site} {volume} 'discard {} 8192'", first * BLOCK),
+    }
+}
+
+fn write_through(address: &Address, step: &Step, is_secret: bool, timeout: Duration) -> Outcome {
+    let first: u32 = image::blocks_of(step.number).start;
+    let (command, data): (Command, Vec<u8>) = if step.operation == Operation::Write {
+        let blocks = image::blocks_of(step.number).flat_map(|address| image::block(is_secret, step.number, address));
+        (Command::Write, blocks.collect())
+    } else {
+        (Command::Trim, Vec::new())
+    };
+    let dialect: Dialect = Dialect {
+        timeout,
+        ..Dialect::default()
+    };
+    let mut client: Client = match Client::connect_as(address, step.volume, dialect) {
+        Ok(client) => client,
+        Err(error) => return Outcome::Refused(format!("{error:#}")),
+    };
+    let outcome: Outcome = match client.call(command, (first * BLOCK).into(), 2 * BLOCK, &data) {
+        Ok(reply) if reply.error == 0 => Outcome::Done,
+        Ok(reply) => Outcome::Refused(format!("NBD error {}", reply.error)),
+        Err(error) => Outcome::Unknown(format!("{error:#}")),
+    };
+    // The engine may have closed the connection first.
+    let _ = client.disconnect();
+    outcome
 }
 
 /// Those of a JSON array.
