@@ -32,6 +32,6 @@ pub use disk::links::grants::GRANTS;
 pub use disk::message_bytes;
 pub use disk::repair::WRITE_BACKS_MAX;
 pub use disk::send_queue::{SEND_BYTES_MAX, SendQueue};
-pub use group::{BASE as LOG_BASE, SNAPSHOTS_MAX};
+pub use group::{BASE as LOG_BASE, ReplicaView, SNAPSHOTS_MAX};
 pub use in_flight::Load;
 pub use machine::{Core, LeaseStatus};

@@ -8,6 +8,7 @@ mod lost;
 mod repair;
 mod stalls;
 mod ticks;
+mod views;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

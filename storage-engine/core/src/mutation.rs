@@ -317,6 +317,9 @@ mutations! {
     FailedFlushTrusted, "failed-flush-trusted":
         "A durable write that failed is taken for done.";
         caught by "counting the media that hold an acknowledged write after a disk error, or a core that goes on after one".
+    OpensWithoutFlush, "opens-without-flush":
+        "A disk is opened without a flush, so recovery vouches for frames that are only in the drive's cache.";
+        caught by "a core that refuses its disk, after a write error, a restart and a power failure".
     TailUnsealed, "tail-unsealed":
         "The log goes on behind a cut under the same incarnation as before.";
         caught by "an opening of a disk whose incarnation is not higher than its last one's".
@@ -458,8 +461,11 @@ mod tests {
     fn every_fault_is_switched_on_somewhere() {
         let source = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
         for mutation in Mutation::ALL {
-            // This one is the decoder's, chosen by whoever drives the core.
-            let is_elsewhere = *mutation == Mutation::ReceivedPayloadUnchecked;
+            // These are the driver's.
+            let is_elsewhere = matches!(
+                mutation,
+                Mutation::ReceivedPayloadUnchecked | Mutation::OpensWithoutFlush
+            );
             let place = format!(", {mutation:?})");
             assert!(is_elsewhere || source.contains(&place), "{mutation:?} changes nothing");
         }

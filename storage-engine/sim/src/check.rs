@@ -33,6 +33,8 @@ pub enum Check {
     Liveness,
     /// Nobody reads under a lease while another leads.
     Lease,
+    /// Raft's own invariants hold.
+    Raft,
     /// Whatever was asked for comes to an end.
     Stuck,
     /// Nothing is overwritten that the last durable checkpoint names.
@@ -59,7 +61,7 @@ pub struct Violation {
 }
 
 impl Check {
-    const WORDS: [(&'static str, Self); 15] = [
+    const WORDS: [(&'static str, Self); 16] = [
         ("[history] ", Self::History),
         ("[content] ", Self::Content),
         ("[durable] ", Self::Durable),
@@ -69,6 +71,7 @@ impl Check {
         ("[bounds] ", Self::Bounds),
         ("[liveness] ", Self::Liveness),
         ("[lease] ", Self::Lease),
+        ("[raft] ", Self::Raft),
         ("[stuck] ", Self::Stuck),
         ("[checkpoint] ", Self::Checkpoint),
         ("[disk] ", Self::Disk),

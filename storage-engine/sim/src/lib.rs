@@ -12,6 +12,7 @@
 )]
 
 pub mod aged;
+mod aim;
 pub mod atlas;
 pub mod campaign;
 pub mod capped;
@@ -20,6 +21,7 @@ pub mod cluster;
 pub mod control_plane;
 pub mod disk;
 pub mod idle;
+mod invariants;
 pub mod lost;
 pub mod mutant;
 pub mod network;

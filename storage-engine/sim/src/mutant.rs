@@ -8,6 +8,8 @@ use cairn_core::mutation::Mutation;
 use cairn_format::error::FormatError;
 use cairn_format::peer::{FrameHeader, PeerMessage, decode_body};
 
+use crate::disk::SimDisk;
+
 /// The fault of all cores of a cluster, if they have one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mutant {
@@ -28,6 +30,15 @@ impl Mutant {
         return Core::with_mutation(config, self.mutation);
         #[cfg(not(feature = "mutations"))]
         Core::new(config)
+    }
+
+    /// Opens a disk as the cores' drivers do.
+    pub(crate) fn open(self, disk: &mut SimDisk) {
+        #[cfg(feature = "mutations")]
+        if self.mutation == Some(Mutation::OpensWithoutFlush) {
+            return;
+        }
+        disk.flush();
     }
 
     /// Decodes a frame as the cores' drivers do.

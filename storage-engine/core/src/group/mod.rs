@@ -47,6 +47,7 @@ mod status;
 mod storage;
 mod table;
 mod uncommitted;
+mod view;
 mod window;
 mod witness;
 mod write_barrier;
@@ -71,6 +72,7 @@ pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
 pub use storage::BASE;
 pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry};
+pub use view::ReplicaView;
 
 /// Headers and overhead of one append, in bytes as raft-rs counts them. Its payload decides how it is sent ([`window`]).
 const MESSAGE_HEADER_BYTES_MAX: u64 = 3 << 10;

@@ -33,6 +33,7 @@ use cairn_history::rng::Rng;
 
 use crate::disk::SimDisk;
 use crate::disk::timing::DiskCaps;
+use crate::invariants::Invariants;
 use crate::mutant::Mutant;
 use crate::network::Link;
 use crate::node::{Clock, Node};
@@ -66,6 +67,8 @@ pub struct Setup {
     /// Each discard takes such a time, halved up to seven times.
     pub discard_latency: (u64, u64),
     pub disk_caps: DiskCaps,
+    /// The disks have a volatile cache, and FUA.
+    pub has_caches: bool,
     /// What a node sends over all its links; `None` for any amount at once.
     pub card_bytes_per_s: Option<u64>,
     /// As with an earlier release, grants have no effect and slow frames go unnoticed. States are then transferred one reply at a time.
@@ -92,12 +95,21 @@ impl Setup {
             read_latency: (40 * MICROSECOND, 300 * MICROSECOND),
             discard_latency: (0, 500 * MILLISECOND),
             disk_caps: DiskCaps::default(),
+            has_caches: true,
             card_bytes_per_s: None,
             ignores_grants: false,
             link_latency: (20 * MICROSECOND, 300 * MICROSECOND),
             drift_ppm_max: 2_000,
             mutant: Mutant::default(),
         }
+    }
+
+    fn fresh_disk(&self, number: usize) -> SimDisk {
+        let mut disk: SimDisk = SimDisk::formatted(self.disk_bytes, disk_id(number));
+        if self.has_caches {
+            disk.enable_cache(self.seed.rotate_left(8) ^ number as u64);
+        }
+        disk
     }
 }
 
@@ -210,6 +222,8 @@ pub enum Notice {
     Appended { leader: usize, group: GroupId },
     /// A leader has told its successor to campaign.
     HandedOver { leader: usize, group: GroupId },
+    /// A replica has become a candidate, has learned or forgotten who leads, or has applied a change of members.
+    Changed { node: usize, group: GroupId },
 }
 
 pub struct Cluster {
@@ -238,6 +252,7 @@ pub struct Cluster {
     untold: BTreeSet<usize>,
     effects: Vec<Effect>,
     secrets: secrets::Secrets,
+    invariants: Invariants,
 }
 
 impl Cluster {
@@ -261,13 +276,10 @@ impl Cluster {
                 timing: setup.timing,
                 limits: setup.limits,
             };
-            nodes.push(Node::new(
-                config,
-                SimDisk::formatted(setup.disk_bytes, disk_id(number)),
-                clock,
-            ));
+            nodes.push(Node::new(config, setup.fresh_disk(number), clock));
         }
         let mut cluster = Self {
+            invariants: Invariants::new(setup.nodes),
             setup,
             now: 0,
             rng,
@@ -315,6 +327,8 @@ impl Cluster {
         let now = self.now;
         let node = &mut self.nodes[number];
         assert!(!node.is_running(), "node {number} runs already");
+        self.setup.mutant.open(&mut node.disk);
+        self.invariants.started(number);
         let superblock: Option<Superblock> = node.has_superblocks.then(|| superblocks::read(&node.disk));
         node.config.geometry = superblock.map_or(node.config.geometry, |own| own.geometry);
         // A restarted engine draws a new seed; this one stays a function of the run's.
@@ -439,6 +453,9 @@ impl Cluster {
             return self.on_disk_failed(number, why);
         }
         self.carry_out(number, &mut effects);
+        for group in self.invariants.turned(number, &self.nodes[number]) {
+            self.notice(Notice::Changed { node: number, group });
+        }
         self.effects = effects;
         self.arm_timer(number);
     }
@@ -477,6 +494,7 @@ impl Cluster {
         let life = self.nodes[number].life;
         match effect {
             Effect::Send { to, message } => {
+                self.invariants.sent(number, &self.nodes, &message);
                 self.watch(number, to, &message);
                 self.send(number, to, message);
             }
@@ -585,6 +603,8 @@ impl Cluster {
     fn on_leader_changed(&mut self, number: usize, group: GroupId, (leader, is_local): (Option<ReplicaId>, bool)) {
         self.nodes[number].leaders.insert(group, (leader, is_local));
         self.nodes[number].elections_won += u64::from(is_local);
+        self.invariants.elected(number, &self.nodes[number], group);
+        self.notice(Notice::Changed { node: number, group });
         if is_local && !self.is_salvaged {
             self.check_leases(number, group);
         }
@@ -632,7 +652,7 @@ impl Cluster {
         let life = node.life;
         node.failure = Some(why.clone());
         node.forget();
-        node.disk.crash(&mut self.rng);
+        node.disk.abort(&mut self.rng);
         self.break_links(number);
         self.notice(Notice::DiskFailed {
             node: number,
@@ -649,6 +669,9 @@ impl Cluster {
 
     /// Takes notice of writes that faults may wait for.
     fn watch_write(&mut self, node: usize, io: IoId, offset: u64, buffers: &[Bytes]) {
+        for group in self.invariants.submitted(node, disk_id(node), (io, offset, buffers)) {
+            self.notice(Notice::Changed { node, group });
+        }
         let geometry: Geometry = self.nodes[node].geometry();
         let segment = geometry.segment_of(offset);
         let is_first = segment.is_some_and(|segment| geometry.segment_offset(segment) == offset);
@@ -840,6 +863,9 @@ impl Cluster {
         }
         let result: Option<Result<(), DiskFault>> = self.nodes[number].disk.complete(io, &mut self.rng);
         if let Some(result) = result {
+            if result.is_ok() {
+                self.invariants.completed(number, io);
+            }
             self.deliver(number, Event::Written { io, result });
         }
     }

@@ -1,7 +1,8 @@
 //! A simulated disk: a completed write is durable, and a power failure keeps any subset of the 512-byte sectors in flight.
 //!
 //! # Faults on request
-//! - **Write errors**: the next write fails, and any subset of its sectors is on the media, as after a power failure.
+//! - **Write errors**: the next write fails, and any subset of its sectors is on the media, as after a power failure. All of it may
+//!   stay readable in a volatile [`cache`].
 //! - **Torn sectors**: a block that was being written for the first time when the power failed may be unreadable.
 //! - **Read errors**: some or all reads fail for a while. A bad sector fails every read that touches it until it is rewritten.
 //! - **Misreads**: a read returns a flipped bit, although the stored data is intact.
@@ -17,6 +18,7 @@
 //!
 //! Pages are kept as slices of the written buffers, so storing a write copies nothing.
 
+mod cache;
 mod pages;
 mod stamps;
 #[cfg(test)]
@@ -36,6 +38,7 @@ use cairn_format::frame;
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 
+use self::cache::Cache;
 use self::pages::Pages;
 use self::stamps::Stamps;
 
@@ -90,7 +93,9 @@ enum Lied {
 #[derive(Clone)]
 pub struct SimDisk {
     size_bytes: u64,
+    /// What reads return.
     pages: Pages,
+    cache: Option<Cache>,
     in_flight: Vec<Flight>,
     /// What was in flight when the power failed and has not got to the media yet.
     late: Vec<Flight>,
@@ -141,6 +146,7 @@ impl SimDisk {
         Self {
             size_bytes,
             pages: Pages::default(),
+            cache: None,
             in_flight: Vec::new(),
             late: Vec::new(),
             durable_stamps: Stamps::default(),
@@ -249,13 +255,13 @@ impl SimDisk {
         if flight.is_discard {
             self.bytes_discarded += flight.length;
             for (page, zeros) in flight.pages() {
-                self.rotten.remove(&page);
-                self.pages.set(page, zeros);
+                self.replace(page, zeros);
             }
             return Some(Ok(()));
         }
         if self.failed || std::mem::take(&mut self.fail_next_write) {
             self.tear(&flight, rng);
+            self.leave_in_cache(&flight);
             return Some(Err(DiskFault::Os("simulated write error".to_owned())));
         }
         self.bytes_written += flight.length;
@@ -339,7 +345,12 @@ impl SimDisk {
             self.unreadable.retain(|unreadable| *unreadable != page);
         }
         self.spoiled.retain(|spoiled| *spoiled != page);
+        self.replace(page, bytes);
+    }
+
+    fn replace(&mut self, page: u64, bytes: Bytes) {
         self.rotten.remove(&page);
+        self.cache.iter_mut().for_each(|cache| cache.forget(page));
         self.pages.set(page, bytes);
     }
 
@@ -408,8 +419,14 @@ impl SimDisk {
         Ok(data)
     }
 
-    /// The power fails: of each write in flight nothing, all, a prefix or any subset of its sectors stays.
+    /// The power fails, and takes the cache.
     pub fn crash(&mut self, rng: &mut Rng) {
+        self.lose_cache();
+        self.abort(rng);
+    }
+
+    /// Of each write in flight nothing, all, a prefix or any subset of its sectors stays.
+    pub fn abort(&mut self, rng: &mut Rng) {
         for flight in std::mem::take(&mut self.in_flight) {
             self.tear(&flight, rng);
         }

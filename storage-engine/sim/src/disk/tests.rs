@@ -87,3 +87,27 @@ fn a_torn_block_may_be_unreadable_only_where_nothing_stood() {
     }
     assert!((5..50).contains(&unreadable), "{unreadable} of 200");
 }
+
+#[test]
+fn a_failed_write_may_be_readable_until_the_power_fails_unless_it_is_flushed() {
+    let survivors = |is_flushed: bool| {
+        let rounds = (0..64).filter_map(|seed| {
+            let (rng, mut disk) = (&mut Rng::new(seed), disk_with(&[(1, 3, 0xAA), (2, 5, 0xBB)]));
+            disk.enable_cache(seed);
+            disk.fail_next_write = true;
+            assert!(disk.complete(IoId(1), rng).unwrap().is_err());
+            let seen = disk.read(3 * PAGE as u64, PAGE_BYTES).unwrap();
+            // A durable write flushes nothing else.
+            disk.complete(IoId(2), rng);
+            if is_flushed {
+                disk.flush();
+            }
+            disk.crash(rng);
+            assert_eq!(first_byte(&disk, 5), 0xBB);
+            (disk.read(3 * PAGE as u64, PAGE_BYTES).unwrap() == seen).then_some(())
+        });
+        rounds.count()
+    };
+    assert_eq!(survivors(true), 64);
+    assert!((1..64).contains(&survivors(false)));
+}

@@ -7,7 +7,8 @@
 //!    because a disk that its quorum needs is full, the run ends here without a violation.
 //! 4. Everything heals. All requests must complete, and the replicas must become identical and match the history.
 //! 5. All nodes lose power, except those with a lost write that is not yet detectable. Recovery must produce the same state.
-//! 6. Unless a volume has a witness, three short tests run on clusters of their own: `pages`, `salvage`, and one of efficiency on capped hardware.
+//! 6. Unless a volume has a witness, four short tests run on clusters of their own: `pages`, `salvage`, `sizes`, and one of efficiency on
+//!    capped hardware.
 
 mod agenda;
 mod asking;
@@ -20,6 +21,7 @@ mod members;
 mod meta;
 mod pages;
 mod salvage;
+mod sizes;
 mod snapshots;
 mod together;
 mod users;
@@ -156,6 +158,7 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         link_latency: span(scenario.link_latency_us),
         card_bytes_per_s: scenario.card_mib_per_s.map(|mib| mib << 20),
         ignores_grants: scenario.ignores_grants,
+        has_caches: scenario.has_caches,
         drift_ppm_max: 0,
         mutant,
         ..Setup::new(scenario.seed)
@@ -279,6 +282,7 @@ impl<'a> ScenarioRun<'a> {
         }
         pages::check(self.scenario.seed, self.cluster.setup.mutant);
         salvage::check(self.scenario.seed, self.cluster.setup.mutant);
+        sizes::check(self.scenario.seed, self.cluster.setup.mutant);
         crate::capped::check_briefly(self.scenario.seed, self.cluster.setup.mutant);
     }
 
@@ -351,6 +355,7 @@ impl<'a> ScenarioRun<'a> {
                 Notice::Voted { voter, candidate } => self.on_vote(voter, candidate),
                 Notice::Appended { leader, group } => self.on_append(leader, group),
                 Notice::HandedOver { leader, group } => self.on_handed_over(leader, group),
+                Notice::Changed { node, group } => self.on_change(node, group),
             }
         }
         if self.cluster.notices.is_empty() {

@@ -58,6 +58,7 @@ impl Scenario {
             collects_always: more.chance(50),
             zones: *pick(&mut Rng::new(seed ^ 0x20E5_0000), &[None, Some(2), Some(8)]),
             discards: Rng::new(seed ^ 0xD15C_0000).chance(30),
+            has_caches: Rng::new(seed ^ 0xCAC4_E000).chance(50),
             idle_ticks: *pick(&mut Rng::new(seed ^ 0x1D1E_0000), &[None, None, None, Some(1), Some(4)]),
             puts_in_order: Rng::new(seed ^ 0x0DE2_0000).chance(PUTS_IN_ORDER_PERCENT),
             // So little that next to nothing stays, or some leaves, or all.
@@ -75,6 +76,7 @@ impl Scenario {
         add_checkpoints(&mut scenario);
         add_hidden_tails(&mut scenario);
         add_bad_disks(&mut scenario);
+        add_change_ambushes(&mut scenario);
         // From a generator of its own: whether a volume is encrypted changes nothing else of the run.
         let own = &mut Rng::new(seed ^ 0x5EA1_ED00);
         for volume in &mut scenario.volumes {
@@ -180,7 +182,7 @@ fn draw_faults(rng: &mut Rng, scenario: &Scenario) -> Vec<Planned> {
         Kind::Rot | Kind::BadSectors if has_damage => *pick(rng, &[0, 1, 2, 6]),
         Kind::Phantom | Kind::Misdirected | Kind::Wipe | Kind::Shrink if has_damage => *pick(rng, &[0, 0, 1, 2]),
         kind if kind.is_damage() => 0,
-        Kind::Grow | Kind::CheckpointAmbush | Kind::HiddenTail | Kind::Hang | Kind::Crawl => 0,
+        Kind::Grow | Kind::CheckpointAmbush | Kind::HiddenTail | Kind::Hang | Kind::Crawl | Kind::ChangeAmbush => 0,
         Kind::Replace => *pick(rng, &[0, 1, 3, 6]),
         _ => *pick(rng, &[0, 0, 1, 2, 6]),
     };
@@ -280,6 +282,21 @@ fn add_bad_disks(scenario: &mut Scenario) {
         };
         // Mostly late, since the volumes may stand still from then on.
         let at_us: u64 = scenario.heal_at_us - some_time(rng, scenario.heal_at_us);
+        scenario.faults.push(Planned { at_us, fault });
+    }
+    scenario.faults.sort_by_key(|planned| planned.at_us);
+}
+
+/// Nodes that stall or lose power just after a change of their role or their members. Drawn by itself as well.
+fn add_change_ambushes(scenario: &mut Scenario) {
+    let rng = &mut Rng::new(scenario.seed ^ 0xC4A9_6E50);
+    for _ in 0..*pick(rng, &[0, 0, 0, 0, 2, 5]) {
+        let fault: Fault = Fault::ChangeAmbush {
+            volume: rng.pick(scenario.volumes.len()),
+            for_us: 8 * S,
+            strikes: rng.between(1, 4),
+        };
+        let at_us: u64 = rng.below(scenario.heal_at_us);
         scenario.faults.push(Planned { at_us, fault });
     }
     scenario.faults.sort_by_key(|planned| planned.at_us);

@@ -166,6 +166,9 @@ pub enum Fault {
     HiddenTail { node: Target, frames: usize, down_us: u64 },
     /// The leader of the volume loses power as soon as it has sent an append.
     LeaderAmbush { volume: usize, for_us: u64, down_us: u64 },
+    /// A replica is replaced, or the leader restarts. Up to so many times, a node then stalls or loses power just after its replica has
+    /// changed its role or its members.
+    ChangeAmbush { volume: usize, for_us: u64, strikes: u64 },
 }
 
 /// A fault without its particulars.
@@ -212,10 +215,11 @@ pub enum Kind {
     HiddenTail,
     Hang,
     Crawl,
+    ChangeAmbush,
 }
 
 impl Kind {
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::Crash,
         Self::Kill,
         Self::PowerCut,
@@ -257,6 +261,7 @@ impl Kind {
         Self::HiddenTail,
         Self::Hang,
         Self::Crawl,
+        Self::ChangeAmbush,
     ];
 }
 
@@ -318,6 +323,7 @@ impl Fault {
             | Self::RestartTrap { volume, .. }
             | Self::LeaseTrap { volume, .. }
             | Self::ResendTrap { volume, .. }
+            | Self::ChangeAmbush { volume, .. }
             | Self::LeaderAmbush { volume, .. } => return vec![volume],
             Self::Replace { volume, node, .. } => {
                 let named = named(node);
@@ -369,6 +375,7 @@ impl Fault {
             Self::LateAmbush { .. } => Kind::LateAmbush,
             Self::TornAmbush { .. } => Kind::TornAmbush,
             Self::Grow { .. } => Kind::Grow,
+            Self::ChangeAmbush { .. } => Kind::ChangeAmbush,
             Self::CheckpointAmbush { .. } => Kind::CheckpointAmbush,
             Self::HiddenTail { .. } => Kind::HiddenTail,
         }

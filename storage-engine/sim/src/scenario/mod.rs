@@ -63,6 +63,9 @@ pub struct Scenario {
     /// Freed segments are discarded.
     #[serde(default)]
     pub discards: bool,
+    /// The disks have a volatile cache.
+    #[serde(default)]
+    pub has_caches: bool,
     /// Whatever clients read in pieces is put in order on the disks.
     #[serde(default)]
     pub puts_in_order: bool,

@@ -11,6 +11,7 @@ use crate::scenario::{Direction, Fault, Kind, Target};
 
 use super::super::agenda::Act;
 use super::super::{ScenarioRun, group_of};
+use super::changes::Changes;
 
 /// Those that are laid, at most one of a kind.
 #[derive(Default)]
@@ -21,6 +22,7 @@ pub(in super::super) struct Ambushes {
     late: Option<Write>,
     torn: Option<Write>,
     checkpoint: Option<Checkpoint>,
+    pub(super) changes: Option<Changes>,
 }
 
 /// Waits for so many writes of a checkpoint, or of moved blocks.
@@ -116,6 +118,11 @@ impl ScenarioRun<'_> {
                 for_us,
                 down_us,
             } => return self.restart_trap(volume, (apart_us, for_us, down_us)),
+            Fault::ChangeAmbush {
+                volume,
+                for_us,
+                strikes,
+            } => self.await_changes(volume, for_us, strikes),
             Fault::LeaseTrap { volume, for_us } => return self.lease_trap(volume, for_us),
             Fault::ResendTrap { volume, delay_us } => return self.resend_trap(volume, delay_us),
             _ => {}

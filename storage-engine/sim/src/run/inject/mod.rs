@@ -3,6 +3,7 @@
 //! A fault may be inapplicable: a node that is down cannot crash. Only faults that took effect are counted.
 
 mod ambush;
+mod changes;
 mod damage;
 mod disks;
 mod network;
@@ -82,6 +83,7 @@ impl ScenarioRun<'_> {
             | Fault::ResendTrap { .. }
             | Fault::LateAmbush { .. }
             | Fault::TornAmbush { .. }
+            | Fault::ChangeAmbush { .. }
             | Fault::CheckpointAmbush { .. } => self.lay_ambush(fault),
             Fault::Transfer { .. }
             | Fault::Burst { .. }

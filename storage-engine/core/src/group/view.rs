@@ -1,0 +1,116 @@
+//! A replica's Raft state and a sample of what it has applied, for the simulator's checks. No engine calls this.
+
+use std::ops::Range;
+
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
+use cairn_api::units::Lba;
+use crc32c::{crc32c, crc32c_append};
+
+use super::Group;
+use crate::event::GroupSpec;
+use crate::map::{BlockMap, MapRun};
+use crate::membership::Membership;
+
+/// A replica as it is in memory. Unlike a [`crate::event::GroupStatus`], it costs nothing to make.
+#[derive(Clone, Copy)]
+pub struct ReplicaView<'a>(pub(crate) &'a Group);
+
+fn add(crc: u32, numbers: &[u64]) -> u32 {
+    numbers
+        .iter()
+        .fold(crc, |crc, number| crc32c_append(crc, &number.to_le_bytes()))
+}
+
+impl<'a> ReplicaView<'a> {
+    /// Its group, as that was created.
+    pub const fn spec(self) -> &'a GroupSpec {
+        &self.0.spec
+    }
+
+    /// The id of its group.
+    pub const fn group(self) -> GroupId {
+        self.0.spec.group
+    }
+
+    /// Its own id.
+    pub const fn replica(self) -> ReplicaId {
+        self.0.replica
+    }
+
+    /// Its term, and whom it has voted for in that; 0 for nobody.
+    pub fn ballot(self) -> (Term, ReplicaId) {
+        (Term(self.0.term()), ReplicaId(self.0.node.raft.vote))
+    }
+
+    /// Whether it leads that term.
+    pub fn is_leader(self) -> bool {
+        self.0.is_leader()
+    }
+
+    /// The last entry that it has applied.
+    pub const fn applied(self) -> LogIndex {
+        LogIndex(self.0.applied.index())
+    }
+
+    /// The terms of its entries, from the last applied one on.
+    pub fn terms(self) -> impl Iterator<Item = Term> {
+        let unapplied = self.0.applied.index() + 1..=self.0.node.raft.raft_log.last_index();
+        let terms = unapplied.map(move |index| self.0.node.raft.raft_log.term(index).unwrap_or_default());
+        std::iter::once(self.0.applied.term()).chain(terms).map(Term)
+    }
+
+    /// The state for which it has discarded its own, until it has reached that.
+    pub fn floor(self) -> Option<LogIndex> {
+        self.0.catch_up.floor().map(|floor| floor.index)
+    }
+
+    /// The members that it has applied.
+    pub const fn membership(self) -> &'a Membership {
+        self.0.members.applied()
+    }
+
+    /// A checksum of what every member has applied, a witness too: the last term, the attachment, the size and the members.
+    pub fn state_checksum(self) -> u32 {
+        let (group, members): (&Group, &Membership) = (self.0, self.membership());
+        let attachment: u32 = crc32c_append(
+            crc32c(group.attachment.reservations()),
+            &group.attachment.holder().to_bytes(),
+        );
+        let numbers: [u64; 6] = [
+            group.applied.term(),
+            group.attachment.epoch().get(),
+            group.map.size_blocks(),
+            members.revision.get(),
+            members.voters.iter().fold(0, |sum, voter| sum ^ voter.replica.get()),
+            members.learners.len() as u64,
+        ];
+        add(attachment, &numbers)
+    }
+
+    /// Whether its map shows anything but its applied entries, because a state is on its way into it.
+    pub fn is_in_transfer(self) -> bool {
+        self.0.map.transfer().is_some() || self.0.is_renewed()
+    }
+
+    /// A checksum of the snapshots' ids, and of the addresses and checksums of the data in these ranges. `None` for a witness, and if a
+    /// leaf is evicted. Its leaves count as used.
+    pub fn map_checksum(self, ranges: &[Range<u64>]) -> Option<u32> {
+        let sum = |map: &BlockMap| {
+            let mut crc: u32 = 0;
+            for snapshot in map.snapshots() {
+                crc = add(crc, &[snapshot.id.get(), snapshot.at.get()]);
+            }
+            for range in ranges.iter().filter(|range| range.start < map.size_blocks()) {
+                for run in map.runs(Lba(range.start), range.end.min(map.size_blocks()) - range.start) {
+                    if let MapRun::Data { lba, crcs, .. } = run {
+                        crc = (lba.0..).zip(crcs.iter()).fold(crc, |crc, (lba, own)| {
+                            add(crc, &[lba.rotate_left(32) ^ u64::from(*own)])
+                        });
+                    }
+                }
+            }
+            crc
+        };
+        (!self.0.map.is_witness()).then(|| self.0.map.look(sum).ok())?
+    }
+}

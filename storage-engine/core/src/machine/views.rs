@@ -1,0 +1,24 @@
+//! The replicas of a core, for the simulator's checks.
+
+use cairn_api::ids::GroupId;
+
+use super::{Core, Phase};
+use crate::group::ReplicaView;
+
+impl Core {
+    /// A local replica, once the disk is read.
+    pub fn replica(&self, group: GroupId) -> Option<ReplicaView<'_>> {
+        match &self.phase {
+            Phase::Running(running) => running.groups.get(&group).map(ReplicaView),
+            _ => None,
+        }
+    }
+
+    /// All local replicas; `None` until the disk is read.
+    pub fn replicas(&self) -> Option<impl Iterator<Item = ReplicaView<'_>>> {
+        match &self.phase {
+            Phase::Running(running) => Some(running.groups.values().map(ReplicaView)),
+            _ => None,
+        }
+    }
+}
