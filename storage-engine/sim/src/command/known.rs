@@ -17,6 +17,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::MergeDropsAll
         | Mutation::MergeKeepsAll
         | Mutation::OldSlotDropped
+        | Mutation::OpensWithoutFlush
         | Mutation::PageOfThePast => 3,
         Mutation::EdgesInCipher | Mutation::UnalignedInClear => 4,
         Mutation::BaseDroppedTooEarly
@@ -24,11 +25,11 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::OverlapsUnlocked
         | Mutation::SnapshotAtAnotherIndex => 5,
         Mutation::LeaseKeptOnTransfer | Mutation::WitnessForgetsTrims => 6,
-        Mutation::ChangesMissTrims | Mutation::OpenHeadFreed | Mutation::UnreadableTakenForEnd => 7,
+        Mutation::ChangesMissTrims | Mutation::FreedBeforeDurable | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
-        Mutation::ResendsUnderSameEpoch | Mutation::WitnessServesReads => 5,
+        Mutation::WitnessServesReads => 5,
         Mutation::FlattenOverwritesNewer => 42,
-        Mutation::HardStateForgotten => 9,
+        Mutation::HardStateForgotten | Mutation::OpenHeadFreed => 9,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::CutByRequest => 3,
         Mutation::TrimShowsBase => 16,
@@ -75,6 +76,7 @@ pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scen
         Mutation::ReadsPassAcknowledged => include_str!("../../tests/scenarios/reads-at-slow-leader.json"),
         Mutation::EmptyAppendJoined => include_str!("../../tests/scenarios/link-breaks-while-paused.json"),
         Mutation::InstalledBeforeCheckpoint => include_str!("../../tests/scenarios/restart-after-state.json"),
+        Mutation::ResendsUnderSameEpoch => include_str!("../../tests/scenarios/writes-sent-twice.json"),
         _ => "",
     };
     (known_seed(mutation)..).take(20).map_while(move |seed| {

@@ -104,6 +104,7 @@ fn what_failed_once_holds() {
         include_str!("../scenarios/reads-at-slow-leader.json"),
         include_str!("../scenarios/link-breaks-while-paused.json"),
         include_str!("../scenarios/restart-after-state.json"),
+        include_str!("../scenarios/writes-sent-twice.json"),
     ];
     for text in scenarios {
         let scenario: Scenario = serde_json::from_str(text).unwrap();
