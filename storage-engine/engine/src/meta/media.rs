@@ -23,6 +23,14 @@ pub(super) struct Media {
     synced_blobs: BTreeSet<PathBuf>,
 }
 
+/// What cannot be synced, such as a directory on some filesystems, answers `EINVAL`. From sled, that error would mean corruption.
+fn sync(file: &File) -> io::Result<()> {
+    match file.sync_all() {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        result => result,
+    }
+}
+
 impl Media {
     /// Makes the database that sled has just opened at `path` durable, with its name.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
@@ -33,7 +41,7 @@ impl Media {
         };
         media.sync()?;
         for other in [path.join(CONFIGURATION), path.to_owned(), path.join("..")] {
-            File::open(other)?.sync_all()?;
+            sync(&File::open(other)?)?;
         }
         Ok(media)
     }
@@ -44,17 +52,17 @@ impl Media {
         let blobs: BTreeSet<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
         for blob in blobs.difference(&self.synced_blobs) {
             match File::open(blob) {
-                Ok(file) => file.sync_all()?,
+                Ok(file) => sync(&file)?,
                 // sled has replaced its page meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
         if blobs != self.synced_blobs {
-            File::open(&self.blobs)?.sync_all()?;
+            sync(&File::open(&self.blobs)?)?;
             self.synced_blobs = blobs;
         }
-        self.log.sync_data()
+        sync(&self.log)
     }
 }
 
