@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
 use cairn_api::units::Lba;
+use cairn_format::standing::Standing;
 use crc32c::{crc32c, crc32c_append};
 
 use super::Group;
@@ -69,7 +70,7 @@ impl<'a> ReplicaView<'a> {
         self.0.members.applied()
     }
 
-    /// A checksum of what every member has applied, a witness too: the last term, the attachment, the size and the members.
+    /// A checksum of what every member has applied, a witness too: the last term, the attachment, the standing, the size and the members.
     pub fn state_checksum(self) -> u32 {
         let (group, members): (&Group, &Membership) = (self.0, self.membership());
         let attachment: u32 = crc32c_append(
@@ -84,7 +85,13 @@ impl<'a> ReplicaView<'a> {
             members.voters.iter().fold(0, |sum, voter| sum ^ voter.replica.get()),
             members.learners.len() as u64,
         ];
-        add(attachment, &numbers)
+        let standing: Standing = group.attachment.standing().unwrap_or_default();
+        let bounds: [u64; 3] = [
+            standing.deleted_at.get(),
+            standing.snapshot_unnamed_at.get(),
+            standing.rewritten_at.get(),
+        ];
+        add(add(attachment, &numbers), &bounds)
     }
 
     /// Whether its map shows anything but its applied entries, because a state is on its way into it.

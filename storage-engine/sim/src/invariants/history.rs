@@ -106,7 +106,7 @@ impl History {
         let (group, replicas): (GroupId, [u64; 2]) = (view.group(), [first.replica.get(), view.replica().get()]);
         assert!(
             first.checksum == checksum,
-            "[raft] at index {index} of group {group}, replicas {replicas:?} differ in term, attachment, size or members"
+            "[raft] at index {index} of group {group}, replicas {replicas:?} differ in term, attachment, standing, size or members"
         );
         assert!(
             own.is_none_or(|own| own == *first.map_checksum.get_or_insert(own)),

@@ -87,7 +87,7 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
         walk.act();
         walk.run_to(walk.cluster.now + ROUND);
     }
-    walk.finish(spec);
+    walk.finish(&spec);
 }
 
 impl Walk {
@@ -181,7 +181,7 @@ impl Walk {
     }
 
     /// Everything heals. All members must apply the same log, and a volume must have what its client was told.
-    fn finish(mut self, spec: GroupSpec) {
+    fn finish(mut self, spec: &GroupSpec) {
         self.cluster.takes_notice = false;
         for node in 0..REPLICAS {
             self.cluster.heal_disk(node);
@@ -198,7 +198,7 @@ impl Walk {
             load.drain(&mut self.cluster, 20 * SECOND);
             load.verify_all(&mut self.cluster, 0);
             let members: Vec<Member> = members.all().copied().collect();
-            self.cluster.quiesce(&GroupSpec { members, ..spec });
+            self.cluster.quiesce(&GroupSpec { members, ..*spec });
         }
     }
 
