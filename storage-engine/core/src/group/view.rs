@@ -101,14 +101,19 @@ impl<'a> ReplicaView<'a> {
 
     /// A checksum of the snapshots' ids, and of the addresses and checksums of the data in these ranges. `None` for a witness, and if a
     /// leaf is evicted. Its leaves count as used.
+    ///
+    /// It ends at the fill position of a clone or a restore. A state may bring later fills along, since they change no content.
     pub fn map_checksum(self, ranges: &[Range<u64>]) -> Option<u32> {
         let sum = |map: &BlockMap| {
             let mut crc: u32 = 0;
             for snapshot in map.snapshots() {
                 crc = add(crc, &[snapshot.id.get(), snapshot.at.get()]);
             }
-            for range in ranges.iter().filter(|range| range.start < map.size_blocks()) {
-                for run in map.runs(Lba(range.start), range.end.min(map.size_blocks()) - range.start) {
+            let end: u64 = map
+                .base()
+                .map_or(map.size_blocks(), |_| map.filled_blocks().min(map.size_blocks()));
+            for range in ranges.iter().filter(|range| range.start < end) {
+                for run in map.runs(Lba(range.start), range.end.min(end) - range.start) {
                     if let MapRun::Data { lba, crcs, .. } = run {
                         crc = (lba.0..).zip(crcs.iter()).fold(crc, |crc, (lba, own)| {
                             add(crc, &[lba.rotate_left(32) ^ u64::from(*own)])
