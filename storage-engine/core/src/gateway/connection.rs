@@ -6,6 +6,9 @@
 //! holds its requests until it has the answer. So a client has seen nothing of an earlier history than the one that it is bound to. A
 //! connection that was refused once stays so. It keeps no attachment, and gets none: it would lock the next client out.
 //!
+//! The sessions of an iSCSI export rely on one order for all their requests: a reservation must not overtake another session's write.
+//! So while any request is held, those of clients that share the volume queue behind it.
+//!
 //! # Machines
 //! A node's unnamed clients share one attachment, so the leader cannot tell them apart. The gateway does: the first machine that writes
 //! has the volume until its writable connections have ended. Another machine's write waits for that as long as it would wait for another
@@ -47,7 +50,7 @@ impl Gateway {
         self.resume_deferred(context);
     }
 
-    /// Takes a request of a device that [lacks a history](Device::lacks_history).
+    /// Takes a request of a device that [lacks a history](Device::lacks_history), or one that must not overtake such a request.
     #[cold]
     pub(super) fn defer_or_refuse(&mut self, context: &mut DiskContext, request: Held) {
         if self.devices.get(&request.device).is_some_and(|own| own.is_superseded) {

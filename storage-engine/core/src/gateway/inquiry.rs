@@ -116,6 +116,7 @@ impl Gateway {
     }
 
     /// Time passes: ends the commands whose time is up, and gives up on members that do not answer.
+    #[cold]
     pub(super) fn check_inquiries(&mut self, context: &mut DiskContext) {
         self.inquiries.0.retain(|own| match own.asker {
             Asker::Command(id, deadline) if context.now >= deadline => {

@@ -391,6 +391,9 @@ impl Gateway {
 
     fn start(&mut self, context: &mut DiskContext, local: Option<&Group>, request: Held) {
         let device: DeviceId = request.device;
+        if !self.deferred.is_empty() && self.devices.get(&device).is_some_and(|own| own.sharer.is_some()) {
+            return self.defer_or_refuse(context, request);
+        }
         let Some(request) = self.validate(context, request) else {
             return;
         };
@@ -648,8 +651,10 @@ impl Gateway {
         self.check_timeouts(context);
         self.check_background(context);
         self.check_takeover(context);
-        self.check_inquiries(context);
-        self.resume_deferred(context);
+        if !self.inquiries.is_empty() || !self.deferred.is_empty() {
+            self.check_inquiries(context);
+            self.resume_deferred(context);
+        }
         self.keep_alive(context);
         self.prefer_local_leader(context);
         self.pump(context);

@@ -90,6 +90,7 @@ struct MissingLeaves {
 }
 
 /// A part of the replay.
+#[allow(clippy::large_enum_variant, reason = "nearly every step is a record")]
 enum ReplayStep {
     /// Takes what stands in the log next.
     Record(RecoveredRecord),

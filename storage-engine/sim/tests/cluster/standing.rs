@@ -343,3 +343,25 @@ fn a_revert_of_a_volume_without_a_standing_stores_none() {
         "an earlier release could not open the disk"
     );
 }
+
+#[test]
+fn a_request_of_a_shared_volume_does_not_overtake_one_that_waits_for_its_history() {
+    let mut world = World::new(8);
+    let node = (world.cluster.await_leader(VOLUME, TIMEOUT) + 1) % 3;
+    let sharer = world
+        .cluster
+        .open_shared(node, &world.spec, ClientId::new("a", 1).unwrap());
+    world.cluster.isolate(node);
+    let newcomer = world.open(node, 5);
+    let tags = [newcomer, sharer].map(|device| (device, world.cluster.submit(node, device, BlockOp::Flush)));
+    world.cluster.run(Duration::from_secs(1));
+    assert!(
+        tags.iter()
+            .all(|(device, tag)| world.cluster.take_reply(node, *device, *tag).is_none())
+    );
+    world.cluster.heal();
+    world.cluster.run(TIMEOUT);
+    for (device, tag) in tags {
+        assert_eq!(world.cluster.take_reply(node, device, tag), Some(Ok(BlockReply::Done)));
+    }
+}
