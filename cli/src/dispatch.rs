@@ -6,7 +6,7 @@ use crate::args::{
 };
 use crate::commands::{
     access, add, attach, backup, bin, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
-    replicas, revert, salvage, scrub, snapshot, tenant, usage, volume, watch,
+    replicas, revert, salvage, scrub, snapshot, tenant, usage, verify, volume, watch,
 };
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -132,6 +132,7 @@ async fn run_volume(context: &Context, global: &GlobalArgs, command: &VolumeComm
         VolumeCommand::Resize(args) => volume::resize(context, args).await,
         VolumeCommand::Limit(args) => volume::limit(context, args).await,
         VolumeCommand::Replicas(args) => replicas::set(context, args).await,
+        VolumeCommand::Verify(args) => verify::verify(context, &args.name).await,
         VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
         VolumeCommand::Repair(args) => backup::repair(global, args),
         VolumeCommand::Delete(args) => volume::delete(context, args).await,

@@ -15,6 +15,7 @@ pub mod controller;
 pub mod debian;
 pub mod engine;
 pub mod fio;
+pub mod forge;
 pub mod freezer;
 pub mod go;
 mod http;

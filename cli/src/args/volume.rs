@@ -92,11 +92,18 @@ pub enum VolumeCommand {
   cairn volume replicas scratch --count 3
   cairn volume replicas scratch --count 1 --no-wait")]
     Replicas(ReplicasArgs),
-    /// Continue from one surviving replica after a volume has permanently lost its quorum
+    /// Compare a volume's replicas with each other, snapshots included, while the volume stays in use
+    ///
+    /// They are compared by the checksums of their blocks, so no data is read or sent: a scrub checks the data against those.
+    /// The command exits with 1 if replicas differ, and also fails if one is unreachable or behind.
+    #[command(after_help = "Examples:
+  cairn volume verify data")]
+    Verify(NameArgs),
+    /// Continue from one replica after a volume has permanently lost its quorum, or if its replicas differ
     ///
     /// A last resort: acknowledged writes that this replica did not receive are lost. The other replicas and the volume's
     /// clients are fenced, and new replicas are rebuilt from the survivor. The command first says what may be lost, and is
-    /// refused while the volume has a quorum. Snapshots can be read without it.
+    /// refused while the volume has a quorum of equal replicas. Snapshots can be read without it.
     #[command(after_help = "Examples:
   cairn volume salvage data                          say what may be lost, and ask
   cairn volume salvage data --from node-c --yes")]

@@ -24,6 +24,7 @@ pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod tenant;
 pub(crate) mod usage;
+pub(crate) mod verify;
 pub(crate) mod volume;
 mod wait;
 pub(crate) mod watch;

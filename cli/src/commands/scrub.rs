@@ -1,5 +1,6 @@
 //! `cairn disk scrub`: starts a scrub, shows its progress, and optionally waits for it to finish.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use cairn_api::control::{self, ScrubAction};
@@ -7,7 +8,7 @@ use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_client::Pauses;
 use tonic::Response;
 
-use super::disk;
+use super::{disk, verify};
 use crate::args::ScrubArgs;
 use crate::context::Context;
 use crate::error::{CliError, Kind, report};
@@ -20,6 +21,7 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
     let Some(disk) = &args.disk else {
         let all: ScrubListView = list(context).await?;
         context.output.show(&all)?;
+        refuse_differences(&all)?;
         // What was repaired or overwritten since the last pass is no reason to fail for days.
         return refuse_losses(all.disks.iter().filter(|view| !view.lost_volumes.is_empty()));
     };
@@ -41,6 +43,9 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
     }
     let one: ScrubListView = ScrubListView { disks: vec![view] };
     context.output.show(&one)?;
+    if args.wait {
+        refuse_differences(&one)?;
+    }
     refuse_losses(one.disks.iter().filter(|_| args.wait))
 }
 
@@ -57,6 +62,17 @@ fn require_ended(view: &ScrubView, asked: Instant) -> Result<(), CliError> {
         ),
         "run the same command again",
     ))
+}
+
+/// Fails if the replicas of a volume on any of these disks differ.
+fn refuse_differences(all: &ScrubListView) -> Result<(), CliError> {
+    let volumes = all.disks.iter().flat_map(|view| &view.differing_volumes);
+    let volumes: BTreeMap<&String, &Vec<String>> = volumes.collect();
+    verify::refuse_differences(
+        volumes
+            .into_iter()
+            .map(|(name, nodes)| (name.as_str(), nodes.join(", "))),
+    )
 }
 
 /// Fails if the last pass of any of these disks has found blocks that it could not repair, or if the disk lists any.

@@ -19,6 +19,9 @@ pub(super) async fn until(
     let waiting = Waiting::start();
     let mut pauses = Pauses::start();
     while let Some(missing) = missing(&volume) {
+        if !volume.joining.is_empty() || !volume.departing_replica_ids.is_empty() {
+            super::verify::refuse_differences([(volume.name.as_str(), volume.set_aside_nodes.join(", "))].into_iter())?;
+        }
         waiting.say(format!("volume {}: {missing}", volume.name));
         if context.engines.is_over() {
             return Err(context.engines.too_late(unfinished, &missing, remedy));

@@ -23,6 +23,7 @@ fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
         Command::Volume(V::Resize(args)) => vec![&mut args.name],
         Command::Volume(V::Limit(args)) => vec![&mut args.name],
         Command::Volume(V::Replicas(args)) => vec![&mut args.name],
+        Command::Volume(V::Verify(args)) => vec![&mut args.name],
         Command::Volume(V::Salvage(args)) => vec![&mut args.name],
         Command::Volume(V::Repair(args)) => vec![&mut args.name],
         Command::Volume(V::Delete(args)) => vec![&mut args.name],

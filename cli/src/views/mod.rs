@@ -35,6 +35,7 @@ mod snapshot;
 mod table;
 mod tenant;
 pub(crate) mod usage;
+mod verification;
 mod volume;
 mod watch;
 
@@ -75,6 +76,7 @@ pub use salvage::SalvageView;
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
 pub use tenant::{TenantListView, TenantView, TermsView};
+pub use verification::{RangeView, VerificationView, VerifiedReplicaView};
 pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
 pub use watch::{DashboardView, ReportView};
 

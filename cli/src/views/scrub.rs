@@ -1,5 +1,6 @@
 //! The progress of scrubbing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::control;
@@ -34,6 +35,9 @@ pub struct ScrubView {
     /// The volumes whose replicas on this disk still have lost blocks after that pass.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost_volumes: Vec<String>,
+    /// The volumes on this disk whose replicas differ, each with the nodes that are set aside.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub differing_volumes: BTreeMap<String, Vec<String>>,
 }
 
 /// A pass: what was read, and what was noticed on the disk meanwhile.
@@ -72,6 +76,9 @@ impl ScrubView {
             last_ended_s_ago: scrub.last.as_ref().map(|_| scrub.last_ended_s_ago),
             next_in_s: scrub.next_in_s,
             lost_volumes: scrub.lost_volumes.clone(),
+            differing_volumes: (scrub.differing_volumes.iter())
+                .map(|own| (own.name.clone(), own.set_aside_nodes.clone()))
+                .collect(),
         }
     }
 

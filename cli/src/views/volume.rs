@@ -51,6 +51,9 @@ pub struct VolumeView {
     /// It goes on without its second replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub one_copy: bool,
+    /// The nodes whose replicas differ from the version that clients use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<String>,
     /// The node whose replica leads, if one is known.
     pub leader: Option<String>,
     /// The node that writes, if one does.
@@ -291,6 +294,7 @@ impl VolumeView {
             lost: volume.lost.as_ref().map(LostView::new),
             witness_full: volume.witness_full,
             one_copy: volume.one_copy,
+            set_aside: volume.set_aside_nodes.clone(),
             leader: non_empty(&volume.leader),
             attached_to: non_empty(&volume.attached_to),
             bin_s: volume.bin_s,
@@ -516,6 +520,7 @@ impl View for VolumeView {
                 .map(|setting| ("Witness full", setting.to_owned())),
         );
         pairs.extend(self.lost.as_ref().map(|lost| ("Lost blocks", lost.summary())));
+        pairs.extend(non_empty(&self.set_aside.join(", ")).map(|nodes| ("Differs on", nodes)));
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
         pairs.extend(non_empty(&self.fenced_mounts.join(", ")).map(|nodes| ("Fenced mounts", nodes)));
         pairs.extend(non_empty(&self.incomplete_fences.join(", ")).map(|nodes| ("Incomplete fences", nodes)));

@@ -105,6 +105,12 @@ pub(super) fn status(
 pub(super) fn healthy(volume: &Volume) -> Finding {
     let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
     match VolumeHealth::parse(&volume.health) {
+        _ if !volume.set_aside_nodes.is_empty() => Finding::new(
+            "Healthy",
+            State::Bad,
+            "ReplicasDiffer",
+            "the replicas of its volume have different content: an administrator has to choose one",
+        ),
         _ if volume.witness_full => Finding::new(
             "Healthy",
             State::Bad,

@@ -57,6 +57,8 @@ pub enum Feature {
     PortalMoves,
     /// Writers may use free segments that earlier releases reserve.
     BurstPool,
+    /// Replicas compare themselves, and those that differ are set aside.
+    Comparison,
     /// Volumes with two replicas and a witness.
     Witness,
     /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
@@ -72,6 +74,7 @@ impl Feature {
     /// The first version of the rules that has it.
     pub const fn since(self) -> u32 {
         match self {
+            Self::Comparison => 14,
             Self::DottedNames => 1,
             Self::ReplicaCounts => 2,
             Self::LostDisks => 3,

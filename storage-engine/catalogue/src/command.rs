@@ -109,6 +109,15 @@ pub enum Command {
     Snapshot(SnapshotCommand),
     /// A step of salvaging a volume.
     Salvage(SalvageCommand),
+    /// A volume's leader has found replicas that differ from its own.
+    SetAside {
+        /// The volume.
+        group: GroupId,
+        /// That leader.
+        by: ReplicaId,
+        /// Those replicas.
+        difference: cairn_core::event::Difference,
+    },
     /// Something of nodes that are away, and of where replicas belong.
     Maintenance(MaintenanceCommand),
     /// A volume's stored pool and count, or the cancellation of unfinished work.

@@ -10,9 +10,9 @@ use crate::command::TenancyCommand;
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    bin, cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, history,
-    lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, salvage, settings, sharing, snapshots, terms,
-    tiers, update, usage, volumes,
+    bin, cancellation, clones, corrections, deletion, departures, differences, drains, encryption, group_snapshots,
+    history, lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, salvage, settings, sharing, snapshots,
+    terms, tiers, update, usage, volumes,
 };
 use crate::quota;
 use crate::undo::{SnapshotKind, UndoCommand};
@@ -80,6 +80,7 @@ fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
         Command::Salvage(SalvageCommand::Correct(remains)) => {
             Ok((Outcome::Done, corrections::by_replica(catalogue, remains)))
         }
+        Command::SetAside { group, by, difference } => differences::set_aside(catalogue, *group, *by, difference),
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
         Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),

@@ -29,6 +29,8 @@ pub enum VolumeKey {
     RemovedFrom(DiskId),
     /// Ever salvaged.
     Salvaged,
+    /// With replicas that differ.
+    Differing,
     /// Deleted, but kept.
     Hidden,
     /// In the bin.
@@ -98,6 +100,7 @@ impl Record for VolumeRecord {
             is_unsettled.then_some(VolumeKey::Unsettled),
             changes.removed.first().map(|_| VolumeKey::WithRemoved),
             (changes.generation() > 0).then_some(VolumeKey::Salvaged),
+            changes.set_aside.first().map(|_| VolumeKey::Differing),
             self.hidden.then_some(VolumeKey::Hidden),
             self.binned.map(|_| VolumeKey::Binned),
             self.origin.as_ref().map(|_| VolumeKey::Derived),

@@ -121,6 +121,8 @@ pub struct MemberChanges {
     pub departing: Vec<Member>,
     /// The volume's last salvage has fenced every replica up to this number but its survivor; 0 if there was none.
     pub fenced: ReplicaId,
+    /// Replicas that differ from the version that clients use, until a salvage is complete.
+    pub set_aside: Vec<ReplicaId>,
 }
 
 impl MemberChanges {

@@ -240,6 +240,9 @@ impl Observation {
         let Some(report) = self.replicas.get(&member.replica).filter(|_| self.serves(member.disk)) else {
             return Some("does not answer");
         };
+        if group.changes.set_aside.contains(&member.replica) {
+            return Some("differs from the version that clients use");
+        }
         report.trouble(member.replica, self.leader(group).map(|(_, leader)| leader))
     }
 

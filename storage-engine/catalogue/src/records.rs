@@ -271,6 +271,14 @@ impl VolumeRecord {
         self.members().into_iter().chain(coming)
     }
 
+    /// The members whose replicas differ from the version that clients use.
+    pub fn set_aside(&self) -> Vec<Member> {
+        let set_aside: &[ReplicaId] = &self.member_changes.set_aside;
+        let mut members: Vec<Member> = set_aside.first().map(|_| self.salvageable()).unwrap_or_default();
+        members.retain(|member| set_aside.contains(&member.replica));
+        members
+    }
+
     /// The replicas that a salvage may go on from: all that are not fenced for good.
     pub fn salvageable(&self) -> Vec<Member> {
         let changes: &MemberChanges = &self.member_changes;

@@ -56,7 +56,14 @@ pub fn choose<'a>(
             "no replica of volume '{name}' is on a disk that responds{only}. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
         ));
     }
-    if let Some(nodes) = quorum(catalogue, &left).filter(|_| !volume.member_changes.is_salvaging()) {
+    let do_replicas_differ: bool = !volume.member_changes.set_aside.is_empty();
+    if do_replicas_differ && from.is_none() {
+        return Err(format!(
+            "the replicas of volume '{name}' differ: choose the one to keep with --from NODE. `cairn runbook ReplicasDiffer` says how"
+        ));
+    }
+    let is_needed: bool = do_replicas_differ || volume.member_changes.is_salvaging();
+    if let Some(nodes) = quorum(catalogue, &left).filter(|_| !is_needed) {
         return Err(format!(
             "volume '{name}' has a quorum, on {nodes}, and needs no salvage: see `cairn volume explain {name}`"
         ));
@@ -187,6 +194,11 @@ pub fn consequences(
         ),
         "The volume's present clients are fenced. Restart them.".to_owned(),
     ];
+    if !volume.member_changes.set_aside.is_empty() {
+        told.push(format!(
+            "The replicas differ. Every version but the one on {node} is deleted, so export the others first."
+        ));
+    }
     if !survivor.is_voter() {
         told.push(format!(
             "The replica on {node} was still being rebuilt, and may be far behind or empty."

@@ -60,6 +60,10 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     if status.membership.generation() < group.changes.generation() {
         return None;
     }
+    // Its core refuses too, unless it has only just started.
+    if !group.changes.set_aside.is_empty() {
+        return None;
+    }
     // Nor must a lost meta group's leader, which has just heard of its successor, report on that from its own members.
     let is_stranger: bool = !group.all().any(|member| member.replica == status.replica);
     if view.generation() > 0 && group.volume.is_none() && is_stranger {

@@ -119,6 +119,19 @@ pub struct Limits {
     pub map_bytes_max: u64,
     /// Nothing is written to the disk, and nobody is answered, until the driver allows it ([`crate::event::Command::Open`]).
     pub asks_to_open: bool,
+    /// Whether replicas are compared, until [`crate::event::Command::SetComparison`] says.
+    pub comparison: ComparisonMode,
+}
+
+/// Whether a disk's leaders compare their followers. Every engine must know the messages first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ComparisonMode {
+    /// The control plane has not said yet. Nothing is compared, and no replica is promoted or removed.
+    Unknown,
+    /// An engine is too old.
+    Off,
+    /// They do.
+    On,
 }
 
 /// When checkpoints are made and space is collected. What is not set follows from the size of the disk.
@@ -211,6 +224,7 @@ impl Default for Limits {
             full_wait: FULL_WAIT,
             map_bytes_max: MAP_BYTES_MAX,
             asks_to_open: false,
+            comparison: ComparisonMode::On,
         }
     }
 }

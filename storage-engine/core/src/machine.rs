@@ -5,6 +5,7 @@ mod deadline;
 mod dirty;
 mod links;
 mod lost;
+mod reads;
 mod repair;
 mod stalls;
 mod ticks;
@@ -22,11 +23,10 @@ use crate::disk::base::MapRead;
 use crate::disk::beats::DISKS;
 use crate::disk::links::congestion::RECEIPTS;
 use crate::disk::links::grants::GRANTS;
-use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
 use crate::disk::space::anchors::Anchors;
 use crate::disk::space::status::Teller;
-use crate::disk::{DiskContext, Origin, ReadPurpose};
+use crate::disk::{DiskContext, Origin};
 use crate::event::{
     CommandError, CommandId, CommandReply, DiskFault, Effect, Event, IoId, RecoverySummary, Report, Stage,
 };
@@ -561,6 +561,9 @@ impl Running {
             PeerMessage::CatchUpReply(reply) => {
                 self.for_peer(reply.group, |group, context| group.catch_up_reply(context, from, reply));
             }
+            PeerMessage::Comparison(own) => {
+                self.for_peer(own.group, |group, context| group.take_comparison(context, from, *own));
+            }
         }
     }
 
@@ -716,99 +719,6 @@ impl Running {
         }
     }
 
-    fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
-        self.context.latency.ended(false, io, self.context.now);
-        self.context.read_ended_on_disk(io);
-        let Some(purpose) = self.context.io.end_read(io) else {
-            return;
-        };
-        let context = &mut self.context;
-        if let ReadPurpose::Direct { group, request } = purpose
-            && let Some(gateway) = self.gateways.get_mut(&group)
-        {
-            return gateway.end_direct_read(context, request, result.ok());
-        }
-        if let ReadPurpose::DirectRun { group, request, run } = purpose
-            && let Some(gateway) = self.gateways.get_mut(&group)
-        {
-            return gateway.end_direct_run(context, request, run, result.ok());
-        }
-        if let ReadPurpose::Scrub { serial, .. } = purpose {
-            return self.scrub_read(serial, &result);
-        }
-        if let ReadPurpose::Collect(read) = purpose {
-            return self.collector.read(context, &mut self.groups, read, result);
-        }
-        if let ReadPurpose::WriteBack { write } = purpose {
-            return context.read_back(write, &result);
-        }
-        if let ReadPurpose::DiscardedPages { serial } = purpose {
-            return context.discarded_read(serial, result);
-        }
-        if let ReadPurpose::DeviceEnd = purpose {
-            return self.growth.read(context, &mut self.scrub.superblocks, &result);
-        }
-        let Some(number) = purpose.group() else {
-            return self.scrub.superblocks.read(context, &result);
-        };
-        let Some(group) = self.groups.get_mut(&number) else {
-            return;
-        };
-        if let ReadPurpose::Lookup { lookup, request } = purpose
-            && let Some(gateway) = self.gateways.get_mut(&number)
-            && gateway.continue_direct_read(context, group, request, lookup, result.as_deref().ok())
-        {
-            context.pager.note_page_read();
-            return;
-        }
-        self.group_read(number, purpose, result);
-    }
-
-    fn group_read(&mut self, number: GroupId, purpose: ReadPurpose, result: Result<bytes::Bytes, DiskFault>) {
-        let context: &mut DiskContext = &mut self.context;
-        let Some(group) = self.groups.get_mut(&number) else {
-            return;
-        };
-        self.dirty.insert(number);
-        match purpose {
-            ReadPurpose::Direct { .. }
-            | ReadPurpose::DirectRun { .. }
-            | ReadPurpose::Scrub { .. }
-            | ReadPurpose::Superblock
-            | ReadPurpose::DeviceEnd
-            | ReadPurpose::WriteBack { .. }
-            | ReadPurpose::Collect(_)
-            | ReadPurpose::DiscardedPages { .. } => {}
-            // After a failed lookup, the normal path needs the leaf, which a part of its page cannot give.
-            ReadPurpose::Lookup { lookup, .. } if lookup.part.is_some() => {}
-            ReadPurpose::Page(page)
-            | ReadPurpose::Lookup {
-                lookup: Lookup { page, .. },
-                ..
-            } => {
-                if let Err(what) = group.page_read(context, page, result) {
-                    self.lose(number, &what);
-                }
-            }
-            ReadPurpose::BlockRead { read, places, .. } => {
-                for (piece, loss) in group.block_read(context, read, places, &result) {
-                    self.find_lost(&loss, number, read, piece);
-                }
-            }
-            ReadPurpose::Fetch { fetch, frame, .. } => group.fetch_read(context, fetch, frame, result),
-            ReadPurpose::JointFetch { fetch, frames, .. } => group.joint_fetch_read(context, fetch, &frames, &result),
-            ReadPurpose::Outbox {
-                to, serial, entries, ..
-            } => group.outbox_read(context, to, serial, &entries, &result),
-            ReadPurpose::CatchUp { serial, rows, .. } => group.catch_up_read(context, serial, &rows, &result),
-            ReadPurpose::External { index, .. } => group.external_read(context, index, result),
-            ReadPurpose::Uncommitted { serial, index, .. } => group.uncommitted_read(context, serial, index, result),
-            ReadPurpose::RepairProbe { job, place, .. } => context.probed(job, place, result),
-            ReadPurpose::RepairServe { answer, places, .. } => context.served(answer, places, &result),
-            ReadPurpose::RepairSearch { search, frame, .. } => context.searched(search, frame, result),
-        }
-    }
-
     /// A read that needs the maps of several groups: what a clone's own map does not have, its base shows.
     fn read_map(&mut self, read: MapRead) {
         let Some(group) = self.groups.get(&read.group) else {
@@ -868,6 +778,9 @@ impl Running {
             while let Some(number) = self.dirty.next_due() {
                 if let Some(group) = self.groups.get_mut(&number) {
                     group.drive(&mut self.context);
+                    if group.continue_comparison(&mut self.context) {
+                        self.dirty.insert(number);
+                    }
                     self.merger.note(number, group);
                     self.flattener.note(&self.context, number, group);
                     self.reverter.note(&self.context, number, group);

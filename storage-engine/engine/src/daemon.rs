@@ -21,7 +21,7 @@ use crate::access::Gate;
 use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::control::takeover;
-use crate::control::{ControlService, scrub};
+use crate::control::{ControlService, differences, scrub, verify};
 use crate::disks::{DiskBackend, DiskSet, DiskState, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
@@ -451,6 +451,7 @@ async fn serve_metrics(engine: Arc<Engine>, listener: TcpListener, fatal: mpsc::
 /// Carries out what the disks' threads report.
 async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Sender<String>) {
     let mut takeovers: HashMap<(GroupId, ClientId), JoinHandle<Option<()>>> = HashMap::new();
+    let mut reports: HashMap<GroupId, JoinHandle<()>> = HashMap::new();
     while let Some(event) = events.recv().await {
         match event {
             DiskEvent::WantsTakeover(disk, group, client) => {
@@ -459,6 +460,13 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
                 takeovers.retain(|_, task| !task.is_finished());
                 takeovers.entry((group, client)).or_insert_with(|| spawn_boxed(answer));
             }
+            DiskEvent::ReplicasDiffer(group, by, difference) => {
+                let engine: Arc<Engine> = Arc::clone(&engine);
+                let report = async move { differences::report(&engine, group, by, &difference).await };
+                reports.retain(|_, task| !task.is_finished());
+                reports.entry(group).or_insert_with(|| spawn_boxed(report));
+            }
+            DiskEvent::Scrubbed(disk) => verify::follow_scrub(&engine, disk),
             DiskEvent::AsksToOpen(disk, incarnation) => {
                 let engine = Arc::clone(&engine);
                 spawn_boxed(async move {

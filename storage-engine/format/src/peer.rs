@@ -12,6 +12,7 @@ use crate::member::Member;
 use crate::standing::{Account, Opened, Standing};
 
 mod catch_up;
+mod comparison;
 mod decode;
 mod encode;
 mod header;
@@ -21,6 +22,9 @@ mod stream;
 
 pub use catch_up::{
     CatchUpOffer, CatchUpOutcome, CatchUpReply, CatchUpRequest, REPLY_PORTIONS_BYTES_MAX, REPLY_PORTIONS_MAX,
+};
+pub use comparison::{
+    COMPARED_LEAVES_MAX, ComparisonMessage, ComparisonStep, Digests, LeafDigests, Question, RunningDigest,
 };
 pub use decode::decode_body;
 #[cfg(feature = "mutations")]
@@ -306,6 +310,8 @@ pub enum PeerMessage {
     CatchUpRequest(CatchUpRequest),
     /// A portion of it.
     CatchUpReply(CatchUpReply),
+    /// A leader compares a follower with itself. Engines before version 14 of the rules close the link at it.
+    Comparison(Box<ComparisonMessage>),
 }
 
 impl PeerMessage {
@@ -333,6 +339,7 @@ impl PeerMessage {
             | Self::Reply(_)
             | Self::RepairRequest(_)
             | Self::CatchUpOffer(_)
+            | Self::Comparison(_)
             | Self::CatchUpRequest(_) => 0,
         }
     }

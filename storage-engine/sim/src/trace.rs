@@ -185,6 +185,7 @@ fn brief_message(message: &PeerMessage) -> String {
             reply.blocks.len(),
             reply.missing
         ),
+        PeerMessage::Comparison(own) => format!("round {} of comparing group {} at {}", own.round, own.group, own.at),
         PeerMessage::CatchUpOffer(offer) => {
             format!("offer of the state of group {} at {}", offer.group, offer.state.index)
         }

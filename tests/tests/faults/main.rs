@@ -6,6 +6,7 @@ mod catalogue;
 mod copies;
 mod corrupt_disk;
 mod count;
+mod differences;
 mod directories;
 mod durable;
 mod election;

@@ -5,7 +5,8 @@ use std::fs;
 use anyhow::{Result, ensure};
 use cairn_tests::manual::example::{commands, docs};
 
-const STANDALONE_SCRIPTS: [&str; 4] = [
+const STANDALONE_SCRIPTS: [&str; 5] = [
+    include_str!("differences.rs"),
     include_str!("local.rs"),
     include_str!("nodes.rs"),
     include_str!("standalone.rs"),

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod coverage;
+mod differences;
 mod local;
 mod machine;
 mod nodes;

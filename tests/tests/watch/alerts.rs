@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::prometheus::Prometheus;
 use cairn_tests::small::SmallFilesystem;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, stalls, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, forge, keys, stalls, wait};
 
 use crate::scene::{TIMEOUT, create_claimed, named_file, problems};
 use crate::vault::Vault;
@@ -30,6 +30,8 @@ const NOT_MADE: [&str; 8] = [
 ];
 /// [`a_witness_that_fills_raises_alerts_and_does_what_its_setting_says`] makes these.
 const OF_WITNESSES: [&str; 3] = ["WitnessFilling", "WitnessFull", "OneCopy"];
+/// [`replicas_that_differ_raise_an_alert`] makes this.
+const OF_DIFFERENCES: &str = "ReplicasDiffer";
 /// Engines tell of these after minutes and after hours.
 const NOT_IN_STATUS: [&str; 4] = [
     "AvailabilityBudgetBurn",
@@ -320,7 +322,7 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
         .flatten()
         .filter_map(|rule| rule["alert"].as_str()?.strip_prefix("Cairn"));
     let left: Vec<&str> = names
-        .filter(|id| !trial.fired.contains(*id) && !OF_WITNESSES.contains(id))
+        .filter(|id| !trial.fired.contains(*id) && !OF_WITNESSES.contains(id) && *id != OF_DIFFERENCES)
         .collect();
     println!(
         "{} alerts fired for their faults; not made: {left:?}",
@@ -347,4 +349,24 @@ fn a_witness_that_fills_raises_alerts_and_does_what_its_setting_says() -> Result
         fired: BTreeSet::new(),
     };
     trial.fill_witness().with_context(|| trial.cluster.story())
+}
+
+#[test]
+fn replicas_that_differ_raise_an_alert() -> Result<()> {
+    let options = ClusterOptions {
+        disk_bytes: 128 << 20,
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &options)?;
+    create_claimed(&cluster, "v", "shop/data", 8 << 20)?;
+    forge::replica(&mut cluster, "v", 2)?;
+    let mut trial: Trial = Trial {
+        prometheus: Prometheus::start(&named_file("CAIRN_PROMETHEUS")?, &cluster, true)?,
+        cluster,
+        fired: BTreeSet::new(),
+    };
+    let verify = |cluster: &mut Cluster| cluster.run(&["volume", "verify", "v"]).map(drop);
+    trial
+        .fires(&[OF_DIFFERENCES], verify)
+        .with_context(|| trial.cluster.story())
 }

@@ -371,7 +371,7 @@ pub struct ScrubPass {
     pub took_ms: u64,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Scrub {
     #[prost(string, tag = "1")]
     pub disk_id: ::prost::alloc::string::String,
@@ -400,7 +400,97 @@ pub struct Scrub {
     /// Volumes whose replicas on this disk currently have lost blocks.
     #[prost(string, repeated, tag = "10")]
     pub lost_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Volumes with a replica on this disk whose replicas differ.
+    #[prost(message, repeated, tag = "11")]
+    pub differing_volumes: ::prost::alloc::vec::Vec<DifferingVolume>,
 }
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DifferingVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in `Volume`.
+    #[prost(string, repeated, tag = "2")]
+    pub set_aside_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Takes precedence over `name`, unless it is 0.
+    #[prost(uint64, tag = "2")]
+    pub volume_id: u64,
+    /// A request with the same ID waits for the same comparison.
+    #[prost(uint64, tag = "3")]
+    pub request_id: u64,
+    /// Pauses, so that clients are hardly delayed.
+    #[prost(bool, tag = "4")]
+    pub background: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Verification {
+    /// False while the comparison goes on. No other field is set then.
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+    /// Log index at which the last part of the volume was compared.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The data replicas, and the incoming ones that were compared.
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<VerifiedReplica>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VerifiedReplica {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Equal for equal replicas. Clients use version 1. 0 if the replica was unreachable or behind.
+    #[prost(uint32, tag = "4")]
+    pub version: u32,
+    /// The replica differs, or did at an earlier comparison.
+    #[prost(bool, tag = "5")]
+    pub set_aside: bool,
+    /// The replica has applied other entries, or has another attachment, size, snapshots or members.
+    #[prost(bool, tag = "6")]
+    pub state_differs: bool,
+    /// Size of the aligned ranges of 2 MiB in which the volume or a snapshot differs.
+    #[prost(uint64, tag = "7")]
+    pub different_bytes: u64,
+    /// The first of those ranges.
+    #[prost(message, repeated, tag = "8")]
+    pub ranges: ::prost::alloc::vec::Vec<ByteRange>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ByteRange {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportDifferenceRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    /// Replica from which the others differ.
+    #[prost(uint64, tag = "2")]
+    pub leader_id: u64,
+    /// Number of times that the volume had been salvaged.
+    #[prost(uint32, tag = "3")]
+    pub generation: u32,
+    #[prost(uint64, repeated, tag = "4")]
+    pub replica_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportDifferenceReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeSpec {
@@ -1190,6 +1280,9 @@ pub struct Volume {
     /// The volume has gone on without its second replica, so losing the leader's disk would lose data.
     #[prost(bool, tag = "114")]
     pub one_copy: bool,
+    /// Nodes whose replicas differ from the version that clients use. No replica is removed until the volume is salvaged.
+    #[prost(string, repeated, tag = "120")]
+    pub set_aside_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4856,6 +4949,33 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Compares a volume's replicas with each other, snapshots included. Replicas that differ are set aside. Repeat the
+        /// request until the reply is `done`. Fails with FAILED_PRECONDITION until all engines are upgraded.
+        pub fn verify_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyVolumeRequest>,
+        ) -> Reply<'_, super::Verification> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::VerifyVolumeRequest>,
+            ) -> Reply<'_, super::Verification> {
+                caller.unary("/cairn.control.v1.Control/VerifyVolume", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Internal: reports the replicas that a volume's leader has found different from its own.
+        pub fn report_difference(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportDifferenceRequest>,
+        ) -> Reply<'_, super::ReportDifferenceReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ReportDifferenceRequest>,
+            ) -> Reply<'_, super::ReportDifferenceReply> {
+                caller.unary("/cairn.control.v1.Control/ReportDifference", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         pub fn repair_volume(
@@ -5659,6 +5779,17 @@ pub mod control_server {
             &self,
             request: Request<super::ScrubDiskRequest>,
         ) -> Result<Response<super::Scrub>, Status>;
+        /// Compares a volume's replicas with each other, snapshots included. Replicas that differ are set aside. Repeat the
+        /// request until the reply is `done`. Fails with FAILED_PRECONDITION until all engines are upgraded.
+        async fn verify_volume(
+            &self,
+            request: Request<super::VerifyVolumeRequest>,
+        ) -> Result<Response<super::Verification>, Status>;
+        /// Internal: reports the replicas that a volume's leader has found different from its own.
+        async fn report_difference(
+            &self,
+            request: Request<super::ReportDifferenceRequest>,
+        ) -> Result<Response<super::ReportDifferenceReply>, Status>;
         /// Offers data for a volume's lost blocks. Each replica accepts only blocks that match its stored checksums.
         /// Idempotent. Fails with UNAVAILABLE if the volume has no leader.
         async fn repair_volume(
@@ -6351,6 +6482,22 @@ pub mod control_server {
             "/cairn.control.v1.Control/ScrubDisk" => {
                 limits
                     .unary(call, service, |service, request| service.scrub_disk(request))
+            }
+            "/cairn.control.v1.Control/VerifyVolume" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.verify_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ReportDifference" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.report_difference(request),
+                    )
             }
             "/cairn.control.v1.Control/RepairVolume" => {
                 limits

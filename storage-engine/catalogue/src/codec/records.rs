@@ -54,6 +54,7 @@ fn member_changes_to_wire(member_changes: &MemberChanges) -> Option<wire::Succes
         revision: member_changes.revision.get(),
         departing: members_to_wire(&member_changes.departing),
         fenced: member_changes.fenced.get(),
+        set_aside: member_changes.set_aside.iter().map(|replica| replica.get()).collect(),
     })
 }
 
@@ -66,6 +67,7 @@ fn member_changes_from_wire(member_changes: Option<wire::Succession>) -> Result<
         revision: LogIndex(member_changes.revision),
         departing: members_from_wire(&member_changes.departing)?,
         fenced: ReplicaId(member_changes.fenced),
+        set_aside: member_changes.set_aside.into_iter().map(ReplicaId).collect(),
     })
 }
 

@@ -1,11 +1,11 @@
 //! Protobuf encoding of salvage commands, and of the state that surviving replicas report.
 
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId, Term};
-use cairn_core::event::{Base, GroupSpec, Member};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
+use cairn_core::event::{Base, Difference, GroupSpec, Member};
 use prost::Message as _;
 
 use super::{CodecError, member_from_wire, member_to_wire, members_from_wire, members_to_wire, wire};
-use crate::command::SalvageCommand;
+use crate::command::{Command, SalvageCommand};
 use crate::remains::Remains;
 
 fn member(message: Option<&wire::MetaMember>) -> Result<Member, CodecError> {
@@ -48,6 +48,26 @@ pub(super) fn command_from_wire(message: wire::Salvage) -> Result<SalvageCommand
             group,
             revision: LogIndex(message.revision),
             snapshots: message.snapshots.into_iter().map(SnapshotId).collect(),
+        },
+    })
+}
+
+pub(super) fn set_aside_to_wire(group: GroupId, by: ReplicaId, difference: &Difference) -> wire::SetAside {
+    wire::SetAside {
+        group: group.get(),
+        leader: by.get(),
+        generation: difference.generation.into(),
+        replicas: difference.set_aside.iter().map(|replica| replica.get()).collect(),
+    }
+}
+
+pub(super) fn set_aside_from_wire(message: wire::SetAside) -> Result<Command, CodecError> {
+    Ok(Command::SetAside {
+        group: GroupId(message.group),
+        by: ReplicaId(message.leader),
+        difference: Difference {
+            generation: u8::try_from(message.generation).map_err(|_| CodecError::Field("generation"))?,
+            set_aside: message.replicas.into_iter().map(ReplicaId).collect(),
         },
     })
 }

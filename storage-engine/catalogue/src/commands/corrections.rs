@@ -86,6 +86,11 @@ fn take_members(volume: &mut VolumeRecord, remains: &Remains) {
         revision: remains.revision,
         departing,
         fenced: before.fenced,
+        // A salvage that the catalogue has missed has settled it.
+        set_aside: match cairn_core::membership::generation_of(remains.revision.get()) == before.generation() {
+            true => before.set_aside.clone(),
+            false => Vec::new(),
+        },
     };
     volume.replicas = remains.voters.iter().copied().map(ReplicaRecord::made).collect();
 }

@@ -31,6 +31,7 @@ pub mod clones;
 pub(crate) mod corrections;
 pub(crate) mod deletion;
 pub(crate) mod departures;
+pub(crate) mod differences;
 pub(crate) mod drains;
 pub mod encryption;
 pub(crate) mod group_snapshots;

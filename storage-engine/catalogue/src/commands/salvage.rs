@@ -56,6 +56,7 @@ pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> 
         removed,
         revision: first_revision(generation),
         fenced: ReplicaId(cluster.next_replica.get() - 1),
+        set_aside: before.set_aside.clone(),
         ..MemberChanges::default()
     };
     if let Some(origin) = &mut after.origin {
@@ -86,6 +87,7 @@ pub(crate) fn complete(
         return Ok((Outcome::Done, Vec::new()));
     }
     volume.member_changes.revision = revision;
+    volume.member_changes.set_aside.clear();
     let mut changes: Vec<Change> = deletion::with_fewer_replicas(catalogue, volume);
     // One that a clone needs is left to `lose`, which earlier releases do not know.
     let lost = lost_snapshots(catalogue, group, snapshots)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_core::event::MemberKind;
-use cairn_core::event::{Base, Member};
+use cairn_core::event::{Base, Difference, Member};
 use cairn_core::membership::first_revision;
 
 use crate::duties::{self, Duty};
@@ -40,6 +40,45 @@ fn commit(catalogue: &mut Catalogue, command: SalvageCommand) -> bool {
 fn drops(catalogue: &Catalogue, number: u8) -> bool {
     let duties = duties::of_disk(catalogue, disk(number), &BTreeSet::new());
     duties.iter().any(|(duty, ..)| *duty == Duty::Drop)
+}
+
+#[test]
+fn the_first_difference_counts_and_only_a_chosen_salvage_ends_it() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+    let found: Vec<Remains> = (0..3).map(|place| remains(&catalogue, group, place, 9)).collect();
+    let [a, b, c] = [0, 1, 2].map(|place| found[place].member.replica);
+    let report = |catalogue: &mut Catalogue, by, set_aside: &[ReplicaId]| {
+        let difference = Difference {
+            generation: 0,
+            set_aside: set_aside.to_vec(),
+        };
+        let bytes = codec::encode_command(1, &Command::SetAside { group, by, difference });
+        run(catalogue, &codec::decode_command(&bytes).unwrap().1).unwrap();
+        catalogue.volumes[&group].difference().map(|own| own.set_aside)
+    };
+    assert_eq!(report(&mut catalogue, a, &[b]), Some(vec![b]));
+    assert_eq!(report(&mut catalogue, b, &[a, c]), Some(vec![b]));
+    assert_eq!(report(&mut catalogue, a, &[c]), Some(vec![b, c]));
+
+    let choose = |catalogue: &Catalogue, from| {
+        salvage::choose(catalogue, &catalogue.volumes[&group], &found, from).map(|one| one.member)
+    };
+    assert!(choose(&catalogue, None).unwrap_err().contains("--from"));
+    let survivor = choose(&catalogue, Some(node(2))).unwrap();
+    assert!(commit(&mut catalogue, SalvageCommand::Begin { group, survivor }));
+    assert_eq!(catalogue.volumes[&group].difference(), None);
+    assert!(
+        choose(&catalogue, None).is_err(),
+        "a repeated salvage would choose another version"
+    );
+    let complete = SalvageCommand::Complete {
+        group,
+        revision: first_revision(1).next(),
+        snapshots: Vec::new(),
+    };
+    assert!(commit(&mut catalogue, complete));
+    assert_eq!(report(&mut catalogue, a, &[b]), None, "a late report counts");
 }
 
 #[test]

@@ -31,6 +31,12 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
     let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable && !volume.witness_full);
     found.add_volumes("VolumesUnavailable", ["is unavailable", "are unavailable"], unavailable);
+    let differing = with(|volume| !volume.set_aside_nodes.is_empty());
+    found.add_volumes(
+        "ReplicasDiffer",
+        ["has replicas that differ", "have replicas that differ"],
+        differing,
+    );
     losses(&mut found, seen);
     witnesses::all(&mut found, &seen.cluster);
     if seen.cluster.meta_leader.is_empty() {
@@ -45,7 +51,7 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     portals(&mut found, seen);
     nodes::lost(&mut found, &seen.cluster);
     seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));
-    let degraded = with(|volume| volume.health == VolumeHealth::Degraded);
+    let degraded = with(|volume| volume.health == VolumeHealth::Degraded && volume.set_aside_nodes.is_empty());
     found.add_volumes("VolumesDegraded", ["is degraded", "are degraded"], degraded);
     if let Some(first) = seen.health.waiting.first() {
         let sentence: String = format!("Replicas cannot be placed as required: {}", first.text);

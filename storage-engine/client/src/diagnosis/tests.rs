@@ -45,6 +45,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("DiskFailed", |it| disk(it).state = "failed: gone".to_owned()),
     ("DiskFailed", |it| info(it).disks.clear()),
     ("WitnessFull", |it| { volume(it).health = "unavailable".to_owned(); volume(it).witness_full = true; }),
+    ("ReplicasDiffer", |it| volume(it).set_aside_nodes.push("a".to_owned())),
     ("OneCopy", |it| volume(it).one_copy = true),
     ("WitnessFilling", |it| witness(it, 300_001)),
     ("DiskFailing", |it| disk(it).health.get_or_insert_default().symptoms.push(1)),

@@ -7,6 +7,7 @@
 mod admission;
 mod attachment;
 mod changes;
+mod comparison;
 mod decryption;
 mod history;
 mod lost;
@@ -29,6 +30,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_crypto::VolumeCipher;
 use cairn_format::peer::PeerMessage;
 
+use crate::config::ComparisonMode;
 use crate::map::{HeadSpace, SnapshotSpace};
 use crate::membership::{Membership, replica_last};
 
@@ -36,6 +38,7 @@ pub use self::admission::{Admission, Inquiry, Machine, Since, is_superseded};
 pub(crate) use self::attachment::term_of;
 pub use self::attachment::{AttachmentChange, Writer};
 pub use self::changes::{ChangesPart, ChangesRequest};
+pub use self::comparison::{ComparedReplica, Comparison, ComparisonPace, Difference};
 pub use self::decryption::Decryption;
 pub use self::history::{HistoryStatus, HistoryStep};
 pub use self::lost::{LostBlocks, LostRange, RepairStep};
@@ -208,6 +211,10 @@ pub enum Command {
     History(GroupId, HistoryStep),
     /// What a revert to the snapshot `to` would write: the first part from a block on. `from` is ignored.
     ChangesBack(ChangesRequest),
+    /// Compare the block maps of a volume's replicas, on its leader. Replies when all of them are compared.
+    Compare(GroupId, ComparisonPace),
+    /// Whether replicas are compared, and the differences that the catalogue has. Replies at once, and holds until the core ends.
+    SetComparison(ComparisonMode, Vec<(GroupId, Difference)>),
     /// The snapshots of a local replica, and what they take.
     Snapshots(GroupId),
     /// Commit a command of an external state machine (the meta group). Replies when it is committed and has been
@@ -354,6 +361,8 @@ pub enum CommandReply {
     Active(Vec<GroupId>),
     /// A volume's digest.
     Digest(u32),
+    /// For [`Command::Compare`].
+    Compared(Comparison),
     /// What changed.
     Changes(ChangesPart),
     /// The numbers of chunks that clients wait for.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 
-use super::{CheckpointReport, CollectionReport, Damage, Rows, SpaceStatus};
+use super::{CheckpointReport, CollectionReport, Damage, Difference, Rows, SpaceStatus};
 
 /// Something that whoever watches a disk wants to know.
 #[derive(Debug)]
@@ -49,6 +49,15 @@ pub enum Report {
     },
     /// A client of a shared volume has writes waiting, and is not its writer. Repeated while they wait.
     WantsTakeover(GroupId, ClientId),
+    /// Replicas of a volume differ. Repeated until [`super::Command::SetComparison`] has it.
+    ReplicasDiffer {
+        /// The volume.
+        group: GroupId,
+        /// The leader that they differ from.
+        by: ReplicaId,
+        /// Which do.
+        difference: Difference,
+    },
     /// Damaged blocks were noticed or repaired: for the counters.
     Damage {
         /// The group.

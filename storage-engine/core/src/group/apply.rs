@@ -217,11 +217,12 @@ impl Group {
             return context.pager.wait(self.spec.group);
         }
         let before = self.applied.index;
-        while self
-            .applied
-            .backlog
-            .front()
-            .is_some_and(|entry| self.may_apply(context, entry))
+        while self.may_pass_index(context)
+            && self
+                .applied
+                .backlog
+                .front()
+                .is_some_and(|entry| self.may_apply(context, entry))
         {
             let Some(entry) = self.applied.backlog.pop_front() else {
                 break;
@@ -233,6 +234,7 @@ impl Group {
                 self.applied.index
             );
             self.apply_entry(context, &entry);
+            self.comparing.add_entry(entry.index, entry.term, header_of(&entry));
             self.applied.index = self.applied.index.max(entry.index);
             self.applied.term = self.applied.term.max(entry.term);
         }

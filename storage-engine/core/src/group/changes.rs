@@ -32,7 +32,7 @@ impl Group {
         groups: &BTreeMap<GroupId, Self>,
         request: ChangesRequest,
     ) -> Result<CommandReply, Unseen<CommandError>> {
-        self.refuse_as_witness()?;
+        self.refuse_unless_serving()?;
         let refuse = |reason: String| Unseen::Refused(CommandError::Refused(reason));
         let find = |snapshot: SnapshotId| {
             let view = self.map.snapshot(snapshot);
@@ -68,8 +68,8 @@ impl Group {
         }))
     }
 
-    fn refuse_as_witness(&self) -> Result<(), Unseen<CommandError>> {
-        if !self.map.is_witness() {
+    fn refuse_unless_serving(&self) -> Result<(), Unseen<CommandError>> {
+        if !self.serves_nobody() {
             return Ok(());
         }
         let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
@@ -81,7 +81,7 @@ impl Group {
         &self,
         ChangesRequest { to, lba, .. }: ChangesRequest,
     ) -> Result<CommandReply, Unseen<CommandError>> {
-        self.refuse_as_witness()?;
+        self.refuse_unless_serving()?;
         let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
         let (target, size_blocks): (View<'_>, u64) =
             (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());

@@ -126,6 +126,7 @@ impl Group {
             && self.revert().is_none()
             && !self.members.is_swapping()
             && !self.catch_up.has_mark()
+            && !self.comparing.is_busy()
             && !(self.is_transferring() || self.node.has_ready())
     }
 

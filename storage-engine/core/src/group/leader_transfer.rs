@@ -102,7 +102,7 @@ impl Group {
     pub(crate) fn transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         // A stalled leader applies nothing, and finishes nothing. Neither does a witness.
         let is_settled: bool = self.leads_with_all_applied() && !self.members.is_swapping();
-        let must_leave: bool = self.map.is_witness() || context.latency.is_stalled(context.now);
+        let must_leave: bool = self.serves_nobody() || context.latency.is_stalled(context.now);
         let may_leave: bool = is_settled || (self.is_leader() && must_leave);
         let leads = may_leave && !self.is_transferring() && to != self.replica;
         let reachable =
@@ -115,13 +115,16 @@ impl Group {
             .is_some_and(|progress| progress.recent_active);
         if !(leads && reachable && active && self.is_close(to))
             || self.members.applied().is_witness(to)
+            || self.is_set_aside(to)
             || self.succession.is_stalled(to)
             || self.is_too_delayed_to_lead(context, to)
         {
             return false;
         }
-        self.lease.revoke(context.seeded);
-        self.node.transfer_leader(to.get());
+        if must_leave || !self.compares_before_transfer(context, to) {
+            self.lease.revoke(context.seeded);
+            self.node.transfer_leader(to.get());
+        }
         true
     }
 
@@ -132,7 +135,7 @@ impl Group {
 
     fn successor_among(&self, context: &DiskContext, is_fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
         self.other_voters()
-            .filter(|voter| !self.members.applied().is_witness(*voter))
+            .filter(|voter| !self.members.applied().is_witness(*voter) && !self.is_set_aside(*voter))
             .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| context.links.is_up(disk)))
             .max_by_key(|voter| {
                 let avoids: bool = self.succession.fitness.get(voter).is_some_and(|fitness| fitness.avoids);

@@ -11,6 +11,7 @@ mod attachment;
 mod catch_up;
 mod changes;
 mod compaction;
+mod compare;
 mod congestion;
 mod early_ack;
 mod election;
@@ -67,6 +68,7 @@ use crate::mutation::mutated;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
 pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, membership_of};
+pub(crate) use compare::ChangeRequest;
 pub(crate) use moving::{Moving, Named};
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
@@ -110,6 +112,7 @@ pub(crate) struct Group {
     uncommitted: uncommitted::Uncommitted,
     catch_up: catch_up::CatchUp,
     witnessing: witness::Witnessing,
+    comparing: compare::Comparing,
 
     // The volume, or the external state machine.
     map: BlockMap,
@@ -248,6 +251,7 @@ impl Group {
             uncommitted: uncommitted::Uncommitted::default(),
             catch_up: catch_up::CatchUp::new(found.floor),
             witnessing: witness::Witnessing::default(),
+            comparing: compare::Comparing::new(found.applied),
             map: with_seeded_faults(found.map, context),
             attachment: attachment::Attachment::new(
                 found.epoch,
@@ -290,9 +294,14 @@ impl Group {
         self.spec.size_blocks == 0
     }
 
-    /// A leader that has applied an entry of its own term knows all that was committed before it, unless it is a witness.
+    /// A leader that has applied an entry of its own term knows all that was committed before it, unless it serves nobody.
     fn leads_with_all_applied(&self) -> bool {
-        self.is_leader() && self.applied.term() == self.term() && !self.map.is_witness()
+        self.is_leader() && self.applied.term() == self.term() && !self.serves_nobody()
+    }
+
+    /// Whether it lacks the content that clients know: it is a witness, or is set aside. As a leader it only hands over.
+    fn serves_nobody(&self) -> bool {
+        self.map.is_witness() || self.is_set_aside(self.replica)
     }
 
     fn is_transferring(&self) -> bool {
@@ -309,6 +318,7 @@ impl Group {
             self.tick_mirroring(context);
         }
         self.tick_succession(context);
+        self.tick_comparison(context);
         self.tick_reach(context);
         self.tick_lack(context);
         self.tick_points(context);
@@ -344,6 +354,7 @@ impl Group {
         self.follower_space.clear();
         self.admission.begin_leading();
         self.succession = leader_transfer::Succession::default();
+        self.comparing.begin_leading();
         self.begin_mirroring(context);
     }
 
@@ -370,6 +381,7 @@ impl Group {
 
     /// Gives back what a leader has taken of its disk's windows and memory.
     fn stop_replicating(&mut self, context: &mut DiskContext) {
+        self.stop_comparing(context);
         self.forget_followers(context, None);
         self.refuse_delayed_writes(context);
         while self.release_oldest_retained(context) {}

@@ -90,7 +90,7 @@ impl Group {
             self.refuse_not_leading(context, origin);
             return false;
         }
-        if self.is_transferring() || self.map.is_witness() || context.latency.are_writes_hung(context.now) {
+        if self.is_transferring() || self.serves_nobody() || context.latency.are_writes_hung(context.now) {
             context.reply(self.spec.group, origin, GatewayResult::Retry);
             return false;
         }

@@ -8,15 +8,16 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, Term};
 use cairn_format::peer::CatchUpOffer;
 
 use super::Running;
+use crate::config::ComparisonMode;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin, ReadPurpose};
 use crate::event::{
     AttachmentChange, ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Report, ScrubRequest,
 };
-use crate::event::{DeviceId, HistoryStep, Inquiry, Member, RebuildLimit};
+use crate::event::{DeviceId, Difference, HistoryStep, Inquiry, Member, RebuildLimit};
 use crate::gateway::Gateway;
-use crate::group::{BASE, Group, Recovered};
+use crate::group::{BASE, ChangeRequest, Group, Recovered};
 use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 
@@ -93,14 +94,12 @@ impl Running {
         match command {
             Command::CreateGroup { spec, replica } => self.create_group(id, spec, replica),
             Command::DropGroup(group) => self.drop_group(id, group),
-            Command::ChangeMembers { group, change } => {
-                self.for_group(id, group, |group, context| group.change_members(context, id, &change));
-            }
+            Command::ChangeMembers { group, change } => self.change_members(id, group, ChangeRequest::Single(change)),
             Command::SwapMember { group, promote, remove } => {
-                self.for_group(id, group, |group, context| {
-                    group.swap_member(context, id, promote, remove);
-                });
+                self.change_members(id, group, ChangeRequest::Swap { promote, remove });
             }
+            Command::Compare(group, pace) => self.for_group(id, group, |own, context| own.compare(context, id, pace)),
+            Command::SetComparison(mode, differences) => self.set_comparison(id, mode, &differences),
             Command::Resize { group, size_blocks } => {
                 self.for_group(id, group, |group, context| group.resize(context, id, size_blocks));
             }
@@ -150,6 +149,21 @@ impl Running {
             Command::Digest(group) => self.digest(id, group),
             _ => self.disk_command(id, &command),
         }
+    }
+
+    fn change_members(&mut self, id: CommandId, group: GroupId, request: ChangeRequest) {
+        self.for_group(id, group, |group, context| group.request_change(context, id, request));
+    }
+
+    fn set_comparison(&mut self, id: CommandId, mode: ComparisonMode, differences: &[(GroupId, Difference)]) {
+        self.context.config.limits.comparison = mode;
+        for (number, difference) in differences {
+            self.for_peer(*number, |group, context| {
+                group.wake(context);
+                group.take_recorded_difference(difference);
+            });
+        }
+        self.context.end_command(id, Ok(CommandReply::Done));
     }
 
     fn set_map_memory(&mut self, id: CommandId, bytes: u64) {

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 97] = [
+pub(crate) const CALLS: [(&str, Nature); 99] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
@@ -92,6 +92,7 @@ pub(crate) const CALLS: [(&str, Nature); 97] = [
     ("RepairVolume", Changes(&[CsiController])),
     ("ReplaceDisk", Changes(&[Operator])),
     ("ReportBackups", Changes(&[CsiController])),
+    ("ReportDifference", Internal),
     ("ReportProblems", Changes(&[Operator, CsiController])),
     ("ReportReplica", Internal),
     ("ReportSilence", Internal),
@@ -116,6 +117,7 @@ pub(crate) const CALLS: [(&str, Nature); 97] = [
     ("Undelete", Changes(&[])),
     ("UndeleteVolumes", Changes(&[Operator])),
     ("UpdateVolume", Changes(&[Operator, CsiController])),
+    ("VerifyVolume", Changes(&[])),
     ("WakeVolume", Changes(&[Operator, CsiController])),
     ("WatchCatalogue", Internal),
     ("WatchVolumes", Reads),

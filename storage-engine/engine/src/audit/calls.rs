@@ -65,6 +65,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "Undelete" => told::<api::UndeleteRequest>(message),
         "UndeleteVolumes" => told::<api::UndeleteVolumesRequest>(message),
         "UpdateVolume" => told::<api::UpdateVolumeRequest>(message),
+        "VerifyVolume" => told::<api::VerifyVolumeRequest>(message),
         _ => None,
     }
 }

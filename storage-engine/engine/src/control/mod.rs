@@ -11,6 +11,7 @@ mod cluster;
 mod create;
 mod devices;
 mod diff;
+pub(crate) mod differences;
 mod directory;
 mod disk_removal;
 mod drains;
@@ -50,6 +51,7 @@ mod tokens;
 mod tunnel;
 mod update;
 mod usage;
+pub(crate) mod verify;
 mod volume_leader;
 mod volumes;
 
@@ -565,6 +567,17 @@ impl Control for ControlService {
 
     async fn scrub_disk(&self, request: Request<api::ScrubDiskRequest>) -> Reply<api::Scrub> {
         scrub::scrub(&self.engine, request).await
+    }
+
+    async fn verify_volume(&self, request: Request<api::VerifyVolumeRequest>) -> Reply<api::Verification> {
+        verify::serve(&self.engine, request).await.map(Response::new)
+    }
+
+    async fn report_difference(
+        &self,
+        request: Request<api::ReportDifferenceRequest>,
+    ) -> Reply<api::ReportDifferenceReply> {
+        differences::serve(&self.engine, request).await
     }
 
     async fn repair_volume(&self, request: Request<api::RepairVolumeRequest>) -> Reply<api::RepairVolumeReply> {

@@ -14,7 +14,7 @@ use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{exempt, replicas, settings};
+use super::{differences, exempt, replicas, settings};
 use crate::meta::group::MetaError;
 use crate::peers::{feature_gates, lookup, pools, volume_state};
 use crate::state::Engine;
@@ -22,7 +22,7 @@ use crate::state::Engine;
 /// Begins a move, or calls one off.
 pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = feature_gates::catalogue_with_permits(engine).await?;
-    volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?;
+    differences::refuse(volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?)?;
     let group = lookup::group(&catalogue, &asked.name)?;
     match (
         asked.pool.as_str(),

@@ -17,7 +17,7 @@ use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord}
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{exempt, overcommit, settings};
+use super::{differences, exempt, overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{feature_gates, lookup, pools, survey, volume_state};
@@ -31,6 +31,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Change).await?;
     let had: usize = volume.replicas_wanted();
     if had != wanted {
+        differences::refuse(volume)?;
         feature_gates::check(engine, Feature::ReplicaCounts).await?;
         let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
         let shape: Shape = Shape::of(&group.members);

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::DiskId;
+use cairn_catalogue::{Catalogue, VolumeKey, VolumeRecord};
 use cairn_core::event::{Command, CommandReply, ScrubReport, ScrubRequest, ScrubStatus};
 use tonic::{Request, Response, Status};
 
+use super::verify;
 use crate::disks::{AskError, DiskThread, DiskView, ask};
 use crate::peers::{convert, route, survey};
 use crate::state::Engine;
@@ -29,22 +31,32 @@ pub(super) async fn scrub(
     let action = action(request.get_ref(), regions.len().max(1) as u64)?;
     let mut each: Vec<api::Scrub> = Vec::new();
     for view in regions {
-        let Some((_, thread)) = view.serving() else {
+        let Some((region, thread)) = view.serving() else {
             return Err(Status::failed_precondition(format!(
                 "disk {disk} of node '{}' is {}: it can be scrubbed when it is ok",
                 engine.config.name,
                 view.state.describe()
             )));
         };
-        let status = ask_disk(thread, action)
+        match action {
+            Some(ScrubRequest::Stop) => verify::stop_with_scrub(engine, region),
+            Some(_) => verify::begin_with_scrub(engine, region),
+            None => {}
+        }
+        let mut status = ask_disk(thread, action)
             .await
             .map_err(|error| Status::unavailable(format!("disk {disk} of node '{}': {error}", engine.config.name)))?;
+        // A pass is not over until its volumes are compared.
+        if verify::is_comparing(engine, region) {
+            status.running = status.running.or(status.last.map(|(report, _)| report));
+        }
         let path = view.config.path.display().to_string();
         each.push(message(disk, &engine.config.name, path, &status));
     }
     match summed(&each) {
         Some(scrub) => Ok(Response::new(api::Scrub {
             lost_volumes: lost_volumes(engine, disk).await,
+            differing_volumes: differing_volumes(&engine.meta.view(), disk),
             ..scrub
         })),
         None => forward(engine, request, disk).await,
@@ -58,6 +70,19 @@ async fn lost_volumes(engine: &Engine, disk: DiskId) -> Vec<String> {
         .iter()
         .filter(|(region, status)| region.whole() == disk.whole() && !status.lost.is_empty());
     lost.filter_map(|(_, status)| Some(view.volumes.get(&status.spec.group)?.name.clone()))
+        .collect()
+}
+
+fn differing_volumes(view: &Catalogue, disk: DiskId) -> Vec<api::DifferingVolume> {
+    let is_here = |volume: &&VolumeRecord| volume.salvageable().iter().any(|own| own.disk.whole() == disk.whole());
+    let describe = |volume: &VolumeRecord| api::DifferingVolume {
+        name: volume.name.clone(),
+        set_aside_nodes: convert::set_aside_nodes(view, volume),
+    };
+    view.volumes
+        .with(VolumeKey::Differing)
+        .filter(is_here)
+        .map(describe)
         .collect()
 }
 
@@ -170,6 +195,7 @@ fn message(disk: DiskId, node: &str, path: String, status: &ScrubStatus) -> api:
         last_ended_s_ago: status.last.map_or(0, |(_, ago)| ago.as_secs()),
         next_in_s: status.next_in.map(|next| next.as_secs()),
         lost_volumes: Vec::new(),
+        differing_volumes: Vec::new(),
     }
 }
 

@@ -57,6 +57,7 @@ async fn order(
             "it is attached: disconnect its client, or run `cairn volume detach`",
         )));
     }
+    super::differences::refuse(volume)?;
     // Sleep drops the checksums by which they could be repaired, and the replicas that list them. Losses in snapshots do not count: only backups have any here, and sleep deletes those.
     if status
         .lost

@@ -193,6 +193,7 @@ impl DiskBackend for Reactors {
                 // A quarter of the buffers, of which the heap has as many again. State transfers and small writes may add to it.
                 receive_bytes_max: usize::try_from(config.memory.0 / 2).unwrap_or(usize::MAX),
                 asks_to_open: true,
+                comparison: cairn_core::config::ComparisonMode::Unknown,
                 ..Limits::default()
             },
         });

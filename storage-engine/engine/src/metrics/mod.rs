@@ -97,6 +97,8 @@ pub struct VolumeSpace {
     pub is_witness_full: bool,
     /// It has gone on without its second replica.
     pub has_one_copy: bool,
+    /// Replicas that differ from the version that clients use.
+    pub replicas_set_aside: usize,
 }
 
 impl Metrics {

@@ -135,6 +135,14 @@ pub(crate) fn obstacles(findings: &Findings) -> api::ReplicaIds {
     }
 }
 
+/// The nodes whose replicas of the volume differ from the version that its clients use.
+pub(crate) fn set_aside_nodes(catalogue: &Catalogue, volume: &VolumeRecord) -> Vec<String> {
+    let members = volume.set_aside().into_iter();
+    let mut nodes: Vec<String> = members.map(|member| catalogue.node_name(member.node)).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
 fn iscsi_portals(volume: &VolumeRecord) -> Vec<api::IscsiPortal> {
     let portals = volume.sharing.iscsi.iter().flat_map(|export| &export.portals);
     let message = |portal: &cairn_api::iscsi::Portal| api::IscsiPortal {
@@ -175,6 +183,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .iter()
             .map(|member| member.replica.get())
             .collect(),
+        set_aside_nodes: set_aside_nodes(catalogue, volume),
         replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
         health: health.name().to_owned(),
         limits: Some(limits_message(&volume.limits)),

@@ -548,6 +548,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
     }
     if volume.phase() != VolumePhase::Deleting && volume.has_majority() {
         message.health = leader
+            .filter(|(member, _)| !volume.member_changes.set_aside.contains(&member.replica))
             .filter(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder))
             .filter(|_| !volume.origin.as_ref().is_some_and(CloneOrigin::lacks_base))
             .map_or(VolumeHealth::Unavailable, |(_, status)| {
@@ -582,7 +583,10 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
         up_to_date += u32::from(is_current);
         serving += u32::from(is_current || (takes_entries && !leader.finds_far_behind(ReplicaId(replica.replica_id))));
     }
-    if up_to_date == all && all as usize >= Shape::wanted(replicas_wanted as usize).members() {
+    if up_to_date == all
+        && volume.set_aside_nodes.is_empty()
+        && all as usize >= Shape::wanted(replicas_wanted as usize).members()
+    {
         VolumeHealth::Healthy
     } else if (serving * 2 > all || volume.one_copy) && !volume.witness_full {
         VolumeHealth::Degraded

@@ -1,5 +1,5 @@
 //! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, what
-//! those with a witness may do, and whether an upgrade may still be rolled back.
+//! those with a witness may do, which replicas differ, and whether an upgrade may still be rolled back.
 //!
 //! A core keeps these in memory only, so a disk's new thread is told again.
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, LogIndex, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey, VolumeRecord};
+use cairn_core::config::ComparisonMode;
 use cairn_core::event::{Command, RebuildLimit};
 
 use super::watch::Task;
@@ -57,6 +58,7 @@ impl Task for CoreSettings {
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
             Command::KeepSpareSegments(!feature_gates::are_known(engine, &view, Feature::BurstPool)),
+            comparison(engine, &view),
         ];
         commands.extend_from_slice(&self.of_witnesses.1);
         if commands != self.commands {
@@ -76,6 +78,18 @@ impl Task for CoreSettings {
         }
         false
     }
+}
+
+/// An engine without a copy of the catalogue does not know the others.
+fn comparison(engine: &Engine, view: &Catalogue) -> Command {
+    let mode: ComparisonMode = match feature_gates::are_known(engine, view, Feature::Comparison) {
+        _ if view.cluster.is_none() => ComparisonMode::Unknown,
+        true => ComparisonMode::On,
+        false => ComparisonMode::Off,
+    };
+    let differing = view.volumes.with(VolumeKey::Differing);
+    let differences = differing.filter_map(|volume| Some((volume.group, volume.difference()?)));
+    Command::SetComparison(mode, differences.collect())
 }
 
 const fn limit(settings: RebuildSettings) -> RebuildLimit {

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub mod channels;
 pub(crate) mod clients;
+pub(crate) mod comparisons;
 pub(crate) mod donors;
 pub(crate) mod feature_gates;
 pub(crate) mod freezes;
@@ -108,6 +109,7 @@ pub struct Engine {
     /// Snapshots of several volumes that are made from here.
     pub(crate) snapshot_attempts: SnapshotAttempts,
     pub(crate) freezes: freezes::Freezes,
+    pub(crate) comparisons: comparisons::Comparisons,
     /// Held while a core is told of them, so that it never verifies with an older list.
     pub(crate) donors: tokio::sync::Mutex<donors::Donors>,
     /// Whether the identity is in doubt.
@@ -150,6 +152,7 @@ impl Engine {
             planning: Planning::new(config.planner),
             clients: KnownClients::default(),
             targets: targets::Targets::default(),
+            comparisons: comparisons::Comparisons::default(),
             channels: Channels::new(Connector::new(
                 credentials.clone(),
                 config.unprotected.contains(&Listener::Control),

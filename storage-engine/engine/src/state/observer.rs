@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_core::event::{RecoverySummary, Report, Stage};
+use cairn_core::event::{Difference, RecoverySummary, Report, Stage};
 use tokio::sync::mpsc;
 
 use crate::meta::group::ApplyQueue;
@@ -28,6 +28,10 @@ pub enum DiskEvent {
     },
     /// A gateway holds writes of this client of a shared volume.
     WantsTakeover(DiskId, GroupId, ClientId),
+    /// Replicas of a volume differ from this one.
+    ReplicasDiffer(GroupId, ReplicaId, Difference),
+    /// A pass of scrubbing has ended.
+    Scrubbed(DiskId),
     /// The disk serves no more.
     Failed(DiskId, String),
 }
@@ -74,6 +78,9 @@ impl DiskReporter {
             Report::AsksToOpen { incarnation } => self.tell(DiskEvent::AsksToOpen(disk, incarnation)),
             Report::Recovered(summary) => self.tell(DiskEvent::Recovered(disk, summary)),
             Report::WantsTakeover(group, client) => self.tell(DiskEvent::WantsTakeover(disk, group, client)),
+            Report::ReplicasDiffer { group, by, difference } => {
+                self.tell(DiskEvent::ReplicasDiffer(group, by, difference))
+            }
             Report::DiskFailed(reason) => self.tell(DiskEvent::Failed(disk, reason)),
             Report::Apply { group, index, data } if group == GroupId::META => {
                 self.apply.apply(self.apply.revision(disk, index), data);
@@ -118,7 +125,12 @@ impl DiskReporter {
             Report::Filled { blocks } => self.metrics.filled(blocks),
             Report::Collected(report) => self.metrics.collected(report),
             Report::Checkpointed(report) => self.metrics.checkpointed(report),
-            Report::Scrubbed { blocks, is_over } => self.metrics.scrubbed(blocks, is_over),
+            Report::Scrubbed { blocks, is_over } => {
+                self.metrics.scrubbed(blocks, is_over);
+                if is_over {
+                    self.tell(DiskEvent::Scrubbed(disk));
+                }
+            }
             Report::Startable(is_startable) => self.own.note_startable(disk, is_startable),
             Report::Stalled(volumes) => self.metrics.note_stalled(disk, volumes),
             // The reason follows in words, and the disk's thread keeps the space.

@@ -8,7 +8,7 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use super::encode::{
     ENTRY_FIXED_BYTES, KINDS, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST,
-    MESSAGE_CONNECTION_REQUEST, MESSAGE_OFFER_BESIDE_WITNESS, MESSAGE_RAFT, MESSAGE_REPAIR_REPLY,
+    MESSAGE_COMPARISON,    MESSAGE_CONNECTION_REQUEST, MESSAGE_OFFER_BESIDE_WITNESS, MESSAGE_RAFT, MESSAGE_REPAIR_REPLY,
     MESSAGE_REPAIR_REQUEST, MESSAGE_REPLY, MESSAGE_REQUEST, MESSAGE_STREAM_REPLY, MESSAGE_STREAM_REQUEST,
     MESSAGE_WITNESS_OFFER,
 };
@@ -138,12 +138,13 @@ impl Decoder<'_> {
             MESSAGE_CATCH_UP_REPLY => self.catch_up_reply(false).map(PeerMessage::CatchUpReply),
             MESSAGE_STREAM_REQUEST => self.catch_up_request(true).map(PeerMessage::CatchUpRequest),
             MESSAGE_STREAM_REPLY => self.catch_up_reply(true).map(PeerMessage::CatchUpReply),
+            MESSAGE_COMPARISON => self.comparison().map(Box::new).map(PeerMessage::Comparison),
             found => Err(self.reader.unknown(
                 "message kind",
                 u64::from(found),
                 "1 Raft, 2 gateway request, 3 gateway reply, 4 repair request, 5 repair reply, 15 catch-up offer, \
                  16 catch-up request, 17 catch-up reply, 18 stream request, 19 stream reply, 20 offer of a witness, \
-                 21 offer beside a witness, 22 request of a connection",
+                 21 offer beside a witness, 22 request of a connection, 30 comparison",
             )),
         }
     }

@@ -30,6 +30,7 @@ pub(super) const MESSAGE_WITNESS_OFFER: u8 = 20;
 pub(super) const MESSAGE_OFFER_BESIDE_WITNESS: u8 = 21;
 /// A gateway's request that begins with when its connection was opened.
 pub(super) const MESSAGE_CONNECTION_REQUEST: u8 = 22;
+pub(super) const MESSAGE_COMPARISON: u8 = 30;
 /// A Raft message's fields in front of its context and entries, the message's kind byte included.
 pub(super) const RAFT_FIXED_BYTES: usize = 102;
 /// An entry's fields in front of its header.
@@ -83,6 +84,7 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
         PeerMessage::CatchUpOffer(offer) => offer.body_bytes(),
         PeerMessage::CatchUpRequest(request) => request.body_bytes(),
         PeerMessage::CatchUpReply(reply) => reply.body_bytes(),
+        PeerMessage::Comparison(message) => message.body_bytes(),
         PeerMessage::Reply(GatewayReply { result, .. }) => {
             GATEWAY_FIXED_BYTES
                 + match result {
@@ -120,6 +122,7 @@ pub fn encode(messages: &[PeerMessage]) -> EncodedFrame {
             PeerMessage::CatchUpOffer(offer) => encoder.catch_up_offer(offer),
             PeerMessage::CatchUpRequest(request) => encoder.catch_up_request(request),
             PeerMessage::CatchUpReply(reply) => encoder.catch_up_reply(reply),
+            PeerMessage::Comparison(message) => encoder.comparison(message),
         }
     }
     let Encoder { mut body, payload } = encoder;

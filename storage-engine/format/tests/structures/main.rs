@@ -7,6 +7,7 @@
 )]
 
 mod checkpoint;
+mod comparison;
 mod directory;
 mod disk;
 mod peer;

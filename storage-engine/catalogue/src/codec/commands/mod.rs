@@ -70,6 +70,9 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
         } => Kind::DeleteVolume(delete_to_wire(group, snapshots, keep_snapshots)),
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
+        Command::SetAside { group, by, difference } => {
+            Kind::SetAside(super::salvage::set_aside_to_wire(group, by, &difference))
+        }
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
         Command::Tenancy(command) => Kind::Tenancy(tenancy::command_to_wire(*command)),
         Command::Update(update) => Kind::Update(update_to_wire(*update)),
@@ -154,6 +157,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
             new: disk_id(&replace.new)?,
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
+        Kind::SetAside(message) => super::salvage::set_aside_from_wire(message)?,
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
         Kind::Tenancy(message) => tenancy::command_from_wire(message)?.into(),
         Kind::Update(message) => update_from_wire(message).into(),

@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94, 95, 96"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94, 95, 96, 101"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -78,6 +78,9 @@ pub mod command {
         /// no quota refuses it; version 11 of the rules
         #[prost(message, tag = "96")]
         Exempt(::prost::alloc::boxed::Box<super::Command>),
+        /// version 14 of the rules
+        #[prost(message, tag = "101")]
+        SetAside(super::SetAside),
     }
 }
 /// Version 11 of the rules.
@@ -710,6 +713,9 @@ pub struct Succession {
     /// replicas up to this number, by the volume's last salvage
     #[prost(uint64, tag = "73")]
     pub fenced: u64,
+    /// replicas that differ from the version that clients use
+    #[prost(uint64, repeated, tag = "74")]
+    pub set_aside: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -992,6 +998,18 @@ pub struct Salvage {
     /// instead of all that, a Remains by which its volume's record is corrected
     #[prost(bytes = "vec", tag = "5")]
     pub witness: ::prost::alloc::vec::Vec<u8>,
+}
+/// Replicas that a volume's leader has found different from its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAside {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    #[prost(uint32, tag = "3")]
+    pub generation: u32,
+    #[prost(uint64, repeated, tag = "4")]
+    pub replicas: ::prost::alloc::vec::Vec<u64>,
 }
 /// What a replica says of itself to a salvage.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -85,6 +85,7 @@ impl Group {
         }
         // All of it is contained in the state.
         self.applied = Applied::new(index, state.term.get());
+        self.comparing.install(index);
         self.reads.note_installation();
         self.early_acks.applied(index);
         self.attachment.install(&state);

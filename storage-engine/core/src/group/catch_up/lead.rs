@@ -184,7 +184,8 @@ impl Group {
             self.offer_to_witness(context, to);
             return;
         }
-        if self.is_paused(context, to) {
+        self.leave_round(to);
+        if self.is_paused(context, to) || self.is_set_aside(to) || self.is_set_aside(self.replica) {
             return;
         }
         let index = LogIndex(message.get_snapshot().get_metadata().index);

@@ -246,7 +246,7 @@ impl Group {
     }
 
     /// Makes a change of the members, if this leader may.
-    pub(crate) fn change_members(&mut self, context: &mut DiskContext, id: CommandId, change: &MemberChange) {
+    pub(super) fn change_members(&mut self, context: &mut DiskContext, id: CommandId, change: &MemberChange) {
         if let MemberChange::Salvage(salvage) = change {
             return self.salvage(context, id, *salvage);
         }
@@ -276,6 +276,7 @@ impl Group {
         if self.members.applied.check(change)? == Effect::Nothing {
             return Ok(Effect::Nothing);
         }
+        self.check_compared(context, change)?;
         self.check_live(context, change)?;
         self.check_mirrored(context, change)?;
         let header = EntryHeader::Members { change: *change }.encode().to_vec();

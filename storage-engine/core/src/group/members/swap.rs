@@ -23,7 +23,7 @@ pub(super) struct Swap {
 
 impl Group {
     /// Begins a swap, or makes what is left of one.
-    pub(crate) fn swap_member(
+    pub(in crate::group) fn swap_member(
         &mut self,
         context: &mut DiskContext,
         id: CommandId,
@@ -64,6 +64,7 @@ impl Group {
         }
         self.members.applied.check(&MemberChange::Promote(promote))?;
         self.check_caught_up(context, promote)?;
+        self.check_compared(context, &MemberChange::Remove(remove))?;
         Err(self.hand_over(context))
     }
 

@@ -65,7 +65,7 @@ impl Group {
             _ => return false,
         };
         let lacks_data: bool = self.map.is_witness() && !mutated!(context.seeded, WitnessServesReads);
-        if self.is_leader() || lacks_data || self.map.snapshot(snapshot).is_none() {
+        if self.is_leader() || lacks_data || self.is_set_aside(self.replica) || self.map.snapshot(snapshot).is_none() {
             return false;
         }
         if self.leader().is_none() {

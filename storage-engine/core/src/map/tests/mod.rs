@@ -94,6 +94,38 @@ fn allocated_zeros_cost_little_a_leaf() {
     assert!(map.memory_bytes() <= 2050 * 128, "{} bytes", map.memory_bytes());
 }
 
+/// The digests of all leaves, none of which is evicted.
+fn all_leaf_digests(map: &BlockMap) -> Vec<(u64, u64)> {
+    let parts = std::iter::successors(Some(map.leaf_digests(0).0), |part| Some(map.leaf_digests(part.next?).0));
+    parts.flat_map(|part| part.leaves).collect()
+}
+
+#[test]
+fn leaf_digests_tell_a_block_that_only_a_snapshot_has() {
+    let map = |crc: u32| {
+        let mut map = BlockMap::new(1 << 20);
+        for leaf in 0..300 {
+            map.write(Lba(leaf * LEAF_SLOTS), DiskBlock(leaf), &[1], LogIndex(1));
+        }
+        map.write(Lba(290 * LEAF_SLOTS + 7), DiskBlock(500), &[crc], LogIndex(2));
+        map.create_snapshot(cairn_api::ids::SnapshotId(1), LogIndex(3));
+        map.write(Lba(290 * LEAF_SLOTS + 7), DiskBlock(501), &[9], LogIndex(4));
+        map
+    };
+    let (mut one, mut other) = (map(5), map(6));
+    let pairs = all_leaf_digests(&one).into_iter().zip(all_leaf_digests(&other));
+    assert!(
+        pairs
+            .filter(|(own, theirs)| own != theirs)
+            .map(|(own, _)| own.0)
+            .eq([290])
+    );
+    one.delete_snapshot(cairn_api::ids::SnapshotId(1));
+    other.delete_snapshot(cairn_api::ids::SnapshotId(1));
+    while other.merge_step(u64::MAX) {}
+    assert_eq!(all_leaf_digests(&one), all_leaf_digests(&other));
+}
+
 #[test]
 fn the_digest_ignores_where_data_is() {
     let (first, second, third) = (LogIndex(1), LogIndex(2), LogIndex(3));

@@ -233,7 +233,9 @@ proptest! {
         }
         replica.roll_back();
         replica.apply(&entries);
-        prop_assert_eq!(replica.settled(), Replica::after(&entries, is_clone).settled());
+        let mut twin = Replica::after(&entries, is_clone);
+        prop_assert_eq!(super::all_leaf_digests(&replica.map), super::all_leaf_digests(&twin.map));
+        prop_assert_eq!(replica.settled(), twin.settled());
     }
 }
 

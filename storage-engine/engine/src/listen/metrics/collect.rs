@@ -82,7 +82,12 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
 /// Gauges of each volume: name, help, how to read it.
-const VOLUME_GAUGES: [(&str, &str, ReadVolume); 10] = [
+const VOLUME_GAUGES: [(&str, &str, ReadVolume); 11] = [
+    (
+        "cairn_volume_replicas_set_aside",
+        "Replicas of a volume that differ from the version that its clients use",
+        |volume| volume.replicas_set_aside as u64,
+    ),
     (
         "cairn_volume_witness_full",
         "1 while writes wait because one of a volume's two replicas is missing and its witness is full",

@@ -80,6 +80,8 @@ async fn ask_volumes(engine: &Engine) {
                     .volumes
                     .get(&status.spec.group)
                     .is_some_and(VolumeRecord::relies_on_witness),
+            replicas_set_aside: (view.volumes.get(&status.spec.group))
+                .map_or(0, |own| own.member_changes.set_aside.len()),
             lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
             recovery_window_s: status
                 .history

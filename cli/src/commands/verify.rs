@@ -1,0 +1,60 @@
+//! `cairn volume verify`: has a volume's replicas compared, and fails unless all are equal.
+
+use cairn_api::control;
+use tonic::Response;
+
+use crate::context::{Context, list_volumes_remedy};
+use crate::error::{CliError, Kind};
+use crate::output::remark;
+use crate::views::VerificationView;
+
+/// `cairn volume verify`. The timeout holds for each answer, since a large volume may take minutes.
+pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError> {
+    let request = control::VerifyVolumeRequest {
+        name: name.to_owned(),
+        request_id: getrandom::u64().unwrap_or_default(),
+        ..Default::default()
+    };
+    let doing: String = format!("cannot verify volume '{name}'");
+    let ask = async || {
+        let engines = context.engines.renewed();
+        let call = engines.call(&doing, async |client| {
+            client.verify_volume(request.clone()).await.map(Response::into_inner)
+        });
+        call.await.map_err(list_volumes_remedy)
+    };
+    let mut found: control::Verification = ask().await?;
+    if !found.done {
+        remark("Still comparing the replicas.");
+    }
+    while !found.done {
+        found = ask().await?;
+    }
+    let view: VerificationView = VerificationView::new(name, found);
+    context.output.show(&view)?;
+    refuse_differences([(name, view.nodes(|own| own.set_aside))].into_iter())?;
+    match view.nodes(|own| own.version.is_none()) {
+        missing if !missing.is_empty() => Err(CliError::new(
+            Kind::Unavailable,
+            format!("volume '{name}' was not compared on {missing}"),
+            "a replica must be reachable and up to date: see `cairn volume explain`, and run this again",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if any of these volumes has nodes whose replicas are set aside.
+pub(super) fn refuse_differences<'a>(volumes: impl Iterator<Item = (&'a str, String)>) -> Result<(), CliError> {
+    let sentence = |(volume, nodes): (&str, String)| {
+        (!nodes.is_empty())
+            .then(|| format!("volume '{volume}' differs on {nodes} from the version that its clients use"))
+    };
+    let sentences: Vec<String> = volumes.filter_map(sentence).collect();
+    if sentences.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::failed(
+        sentences.join("; "),
+        "the majority is not necessarily right: `cairn runbook ReplicasDiffer` says how to export each version and choose one",
+    ))
+}

@@ -1,0 +1,116 @@
+//! What a comparison of a volume's replicas has found.
+
+use cairn_api::control;
+use cairn_api::units::ByteSize;
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{View, or_nothing};
+
+/// The result of `cairn volume verify`.
+#[derive(Serialize, Debug)]
+pub struct VerificationView {
+    /// The volume.
+    pub volume: String,
+    /// The log index at which its last part was compared.
+    pub index: u64,
+    /// Its data replicas.
+    pub replicas: Vec<VerifiedReplicaView>,
+}
+
+/// One of them.
+#[derive(Serialize, Debug)]
+pub struct VerifiedReplicaView {
+    /// Its node's name.
+    pub node: String,
+    /// Its disk.
+    pub disk_id: String,
+    /// Equal for equal replicas; clients use version 1. Absent if it could not be compared.
+    pub version: Option<u32>,
+    /// It differs, or has differed, and serves no client.
+    pub set_aside: bool,
+    /// It has applied other entries, or has another attachment, size, snapshots or members.
+    pub state_differs: bool,
+    /// The size of the ranges in which the volume or a snapshot differs.
+    pub different_bytes: u64,
+    /// The first of those ranges.
+    pub ranges: Vec<RangeView>,
+}
+
+/// A range of a volume.
+#[derive(Serialize, Debug)]
+pub struct RangeView {
+    /// Its first byte.
+    pub offset: u64,
+    /// Its bytes.
+    pub length: u64,
+}
+
+impl VerificationView {
+    pub(crate) fn new(volume: &str, found: control::Verification) -> Self {
+        let range = |control::ByteRange { offset, length }| RangeView { offset, length };
+        let replica = |own: control::VerifiedReplica| VerifiedReplicaView {
+            node: own.node,
+            disk_id: own.disk_id,
+            version: Some(own.version).filter(|version| *version > 0),
+            set_aside: own.set_aside,
+            state_differs: own.state_differs,
+            different_bytes: own.different_bytes,
+            ranges: own.ranges.into_iter().map(range).collect(),
+        };
+        let mut replicas: Vec<VerifiedReplicaView> = found.replicas.into_iter().map(replica).collect();
+        replicas.sort_by(|one, other| one.node.cmp(&other.node));
+        Self {
+            volume: volume.to_owned(),
+            index: found.index,
+            replicas,
+        }
+    }
+
+    /// The nodes of the replicas for which `holds` does.
+    pub(crate) fn nodes(&self, holds: impl Fn(&VerifiedReplicaView) -> bool) -> String {
+        let replicas = self.replicas.iter().filter(|replica| holds(replica));
+        Vec::from_iter(replicas.map(|replica| replica.node.as_str())).join(", ")
+    }
+}
+
+impl VerifiedReplicaView {
+    fn row(&self) -> Vec<String> {
+        let mut found: Vec<String> = Vec::new();
+        if let Some(first) = self.ranges.first() {
+            let (bytes, offset): (ByteSize, ByteSize) = (ByteSize(self.different_bytes), ByteSize(first.offset));
+            found.push(format!("blocks within {bytes}, from offset {offset}"));
+        }
+        found.extend(self.state_differs.then(|| "log or state".to_owned()));
+        let state: &str = match self.version {
+            _ if self.set_aside => "set aside",
+            Some(_) => "in use",
+            None => "not compared",
+        };
+        vec![
+            self.node.clone(),
+            or_nothing(self.version.map(|version| version.to_string()).as_deref()),
+            state.to_owned(),
+            or_nothing((!found.is_empty()).then(|| found.join("; ")).as_deref()),
+        ]
+    }
+}
+
+impl View for VerificationView {
+    fn table(&self) -> String {
+        let volume: &str = &self.volume;
+        match self.replicas.len() {
+            _ if self.replicas.iter().any(|own| own.set_aside || own.version.is_none()) => {
+                let columns = [
+                    Column::Words("NODE"),
+                    Column::Number("VERSION"),
+                    Column::Words("STATE"),
+                    Column::Words("DIFFERS IN"),
+                ];
+                layout(&columns, self.replicas.iter().map(VerifiedReplicaView::row).collect())
+            }
+            1 => format!("Volume {volume} has one replica, so there is nothing to compare."),
+            count => format!("The {count} replicas of volume {volume} are equal, snapshots included."),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! What a replica says of itself at one index of its log.
+//!
+//! The running digest is kept in memory only, so it begins at another index after each start or state transfer. A follower then adopts
+//! the leader's value at an index that both have reported, and they can be compared from there on, also under later leaders. What lies
+//! before is covered by the digests of the state and of the map.
+
+use bytes::Bytes;
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_format::peer::{
+    ComparisonMessage, ComparisonStep, Digests, LeafDigests, PeerMessage, Question, RunningDigest,
+};
+
+use super::Comparing;
+use crate::disk::DiskContext;
+use crate::group::Group;
+use crate::map::{Missing, mix};
+
+/// A question that waits for its index.
+#[derive(Clone, Copy)]
+pub(super) struct Asked {
+    /// The leader, which may be this replica.
+    pub(super) by: ReplicaId,
+    pub(super) term: Term,
+    pub(super) round: u64,
+    pub(super) first_leaf: Option<u64>,
+}
+
+impl Comparing {
+    /// An entry is applied. Its header has the checksums of its payload.
+    #[inline]
+    pub(in crate::group) fn add_entry(&mut self, index: u64, term: u64, header: &Bytes) {
+        let hash: u64 = mix(index ^ term.rotate_left(48) ^ u64::from(crc32c::crc32c(header)) << 24);
+        self.running.sum = self.running.sum.wrapping_add(hash);
+    }
+
+    /// Continues the leader's running digest from the index of its last question, if this replica has answered that with another one.
+    fn adopt(&mut self, (at, theirs): (LogIndex, RunningDigest)) {
+        if let Some((_, own)) = self
+            .last
+            .take_if(|(index, own)| *index == at && own.since != theirs.since)
+        {
+            self.running = RunningDigest {
+                since: theirs.since,
+                sum: self.running.sum.wrapping_sub(own.sum).wrapping_add(theirs.sum),
+            };
+        }
+    }
+}
+
+impl Group {
+    /// A follower is asked by the leader of its term.
+    pub(super) fn take_question(
+        &mut self,
+        context: &mut DiskContext,
+        message: &ComparisonMessage,
+        question: &Question,
+    ) {
+        let asked = Asked {
+            by: message.from,
+            term: message.term,
+            round: message.round,
+            first_leaf: question.first_leaf,
+        };
+        self.note_difference(message.from, &question.set_aside);
+        question.previous.into_iter().for_each(|own| self.comparing.adopt(own));
+        if self.applied.index() > message.at.get() {
+            return self.answer_question(context, asked, message.at, ComparisonStep::Missed);
+        }
+        (self.comparing.due, self.comparing.asked) = (message.at.get(), Some(asked));
+    }
+
+    /// Takes the digests if they are due. Returns `false` if the next entry has to wait for that, because a leaf is being read.
+    #[inline]
+    pub(in crate::group) fn may_pass_index(&mut self, context: &mut DiskContext) -> bool {
+        self.comparing.due != self.applied.index() || self.take_digests(context)
+    }
+
+    #[cold]
+    fn take_digests(&mut self, context: &mut DiskContext) -> bool {
+        let (Some(asked), at) = (self.comparing.asked, LogIndex(self.applied.index())) else {
+            return true;
+        };
+        let has_own_state: bool = self.map.transfer().is_none() && !self.map.is_witness() && !self.is_renewed();
+        let (map, missing): (LeafDigests, Missing) = match asked.first_leaf {
+            Some(first) if has_own_state => self.map.leaf_digests(first),
+            _ => Default::default(),
+        };
+        context.load(self.spec.group, &self.map, missing);
+        if asked.first_leaf.is_some() && map.next == asked.first_leaf {
+            context.pager.wait(self.spec.group);
+            return false;
+        }
+        (self.comparing.due, self.comparing.asked) = (u64::MAX, None);
+        self.comparing.last = Some((at, self.comparing.running));
+        let digests: Option<Digests> = has_own_state.then(|| Digests {
+            running: self.comparing.running,
+            state: self.state_digest(),
+            map,
+        });
+        if asked.by == self.replica {
+            self.take_answer(self.replica, asked.round, digests);
+        } else {
+            self.answer_question(
+                context,
+                asked,
+                at,
+                digests.map_or(ComparisonStep::Missed, ComparisonStep::Answer),
+            );
+        }
+        true
+    }
+
+    fn answer_question(&self, context: &mut DiskContext, asked: Asked, at: LogIndex, step: ComparisonStep) {
+        let message = ComparisonMessage {
+            group: self.spec.group,
+            from: self.replica,
+            to: asked.by,
+            term: asked.term,
+            round: asked.round,
+            at,
+            step,
+        };
+        self.send_comparison(context, message);
+    }
+
+    pub(super) fn send_comparison(&self, context: &mut DiskContext, message: ComparisonMessage) {
+        if let Some(disk) = self.address(message.to) {
+            context.send(disk, PeerMessage::Comparison(Box::new(message)));
+        }
+    }
+
+    fn state_digest(&self) -> u64 {
+        let (members, attachment) = (self.members.applied(), &self.attachment);
+        let numbers: [u64; 8] = [
+            self.applied.term(),
+            attachment.epoch().get(),
+            crc32c::crc32c(&attachment.holder().to_bytes()).into(),
+            crc32c::crc32c(attachment.reservations()).into(),
+            self.map.size_blocks(),
+            self.map.filled_blocks(),
+            members.revision.get(),
+            members
+                .voters
+                .iter()
+                .map(|voter| mix(voter.replica.get()))
+                .fold(0, u64::wrapping_add),
+        ];
+        let snapshots = self.map.state_snapshots();
+        let snapshots = snapshots.flat_map(|own| [own.id.get(), own.at.get(), own.size_blocks]);
+        let all = numbers.into_iter().chain(snapshots);
+        all.fold(1, |digest: u64, number: u64| mix(digest).wrapping_add(number))
+    }
+}

@@ -1,0 +1,307 @@
+//! What waits for a comparison, and what a difference forbids.
+//!
+//! | step | it needs |
+//! |---|---|
+//! | a promotion | a pass of the last 30 election timeouts in which the learner was equal |
+//! | a removal | the same, unless the replica cannot be compared: an unreachable or lagging one must stay replaceable |
+//! | a transfer of leadership | a round in which the successor was equal, unless the leader can apply nothing |
+//!
+//! All followers that can be compared take part, so a difference of any of them stops the change.
+//!
+//! While a replica is set aside, no member is promoted or removed, and no state is offered to it or by it: each would destroy a
+//! version. It still follows and votes. It may also be elected, since its log may be the longest, but then serves nobody and hands over,
+//! as a witness does. So clients never change to another version.
+//!
+//! Two leaders may each find the other different before they hear of it. The catalogue takes the first report. The finding of a replica
+//! that is set aside itself is void, so one version always remains to serve.
+
+use cairn_api::ids::ReplicaId;
+use cairn_format::member::MemberChange;
+
+use super::Leading;
+use crate::config::ComparisonMode;
+use crate::disk::DiskContext;
+use crate::event::{CommandError, CommandId, Comparison, ComparisonPace, Difference, Report};
+use crate::group::Group;
+use crate::time::Timestamp;
+
+/// Election timeouts for which a pass allows changes of members. The running digest covers that time.
+const CLEARED_TIMEOUTS: u32 = 30;
+/// Election timeouts for which a transfer of leadership waits for its round.
+const SUCCESSOR_TIMEOUTS: u32 = 5;
+const BEING_COMPARED: &str = "the replicas are being compared: ask again";
+
+/// A difference, as far as this replica knows.
+pub(super) struct Finding {
+    difference: Difference,
+    /// The leader that found the latest part of it.
+    by: Option<ReplicaId>,
+    /// The catalogue has all of it.
+    pub(super) is_recorded: bool,
+    next_report: Timestamp,
+}
+
+/// A command that changes members.
+#[derive(Clone, Copy)]
+pub(crate) enum ChangeRequest {
+    Single(MemberChange),
+    Swap { promote: ReplicaId, remove: ReplicaId },
+}
+
+/// Such a command waits a moment for its pass, which is all that a small volume takes.
+pub(super) struct Deferred {
+    pub(super) id: CommandId,
+    request: ChangeRequest,
+    until: Timestamp,
+}
+
+/// The replica that is to lead next.
+#[derive(Clone, Copy)]
+pub(super) enum Successor {
+    Awaited { replica: ReplicaId, until: Timestamp },
+    Equal(ReplicaId),
+}
+
+impl Group {
+    fn finding(&self) -> Option<&Finding> {
+        let finding: &Finding = self.comparing.finding.as_ref()?;
+        (finding.difference.generation == self.members.applied().generation()).then_some(finding)
+    }
+
+    /// The replicas that differ from the version that clients use.
+    pub(in crate::group) fn set_aside(&self) -> &[ReplicaId] {
+        self.finding().map_or(&[], |own| &own.difference.set_aside)
+    }
+
+    #[inline]
+    pub(in crate::group) fn is_set_aside(&self, replica: ReplicaId) -> bool {
+        self.comparing.finding.is_some() && self.set_aside().contains(&replica)
+    }
+
+    fn set_finding(&mut self, mut set_aside: Vec<ReplicaId>, by: Option<ReplicaId>, is_recorded: bool) {
+        set_aside.sort_unstable();
+        set_aside.dedup();
+        let generation: u8 = self.members.applied().generation();
+        self.comparing.finding = Some(Finding {
+            difference: Difference { generation, set_aside },
+            by,
+            is_recorded,
+            next_report: Timestamp::default(),
+        });
+    }
+
+    /// A leader has found these replicas different.
+    pub(super) fn note_difference(&mut self, by: ReplicaId, replicas: &[ReplicaId]) {
+        if !self.is_set_aside(by) && !replicas.iter().all(|replica| self.is_set_aside(*replica)) {
+            self.set_finding([self.set_aside(), replicas].concat(), Some(by), false);
+        }
+    }
+
+    /// The catalogue has this difference.
+    pub(crate) fn take_recorded_difference(&mut self, recorded: &Difference) {
+        if recorded.generation != self.members.applied().generation() {
+            return;
+        }
+        let by: Option<ReplicaId> = self.finding().and_then(|own| own.by);
+        let is_void: bool = by.is_some_and(|by| recorded.set_aside.contains(&by));
+        let more = self
+            .set_aside()
+            .iter()
+            .filter(|own| !is_void && !recorded.set_aside.contains(own));
+        let more: Vec<ReplicaId> = more.copied().collect();
+        self.set_finding(
+            [&recorded.set_aside[..], &more].concat(),
+            by.filter(|_| !more.is_empty()),
+            more.is_empty(),
+        );
+    }
+
+    pub(super) fn found_different(&mut self, context: &mut DiskContext, replica: ReplicaId) {
+        if !self.is_set_aside(replica) {
+            tracing::error!(group = %self.spec.group, %replica, "a replica differs from its leader, and is set aside");
+            self.note_difference(self.replica, &[replica]);
+            self.wake(context);
+            self.report_difference(context);
+        }
+    }
+
+    /// Tells the control plane once in each election timeout, until the catalogue has it.
+    fn report_difference(&mut self, context: &mut DiskContext) {
+        let generation: u8 = self.members.applied().generation();
+        self.comparing
+            .finding
+            .take_if(|own| own.difference.generation != generation);
+        if let Some(finding) = &mut self.comparing.finding
+            && let Some(by) = finding
+                .by
+                .filter(|_| !finding.is_recorded && context.now >= finding.next_report)
+        {
+            finding.next_report = context.now.after(context.config.timing.election_timeout());
+            context.report(Report::ReplicasDiffer {
+                group: self.spec.group,
+                by,
+                difference: finding.difference.clone(),
+            });
+        }
+    }
+
+    pub(super) fn tick_guards(&mut self, context: &mut DiskContext) {
+        if self.comparing.finding.is_some() {
+            self.report_difference(context);
+        }
+        if self.is_set_aside(self.replica) && !self.is_transferring() {
+            self.successor(context).map(|to| self.transfer(context, to));
+        }
+        let Some(leading) = &mut self.comparing.leading else {
+            return;
+        };
+        let now: Timestamp = context.now;
+        leading
+            .successor
+            .take_if(|own| matches!(own, Successor::Awaited { until, .. } if now >= *until));
+        if let Some(Deferred { id, .. }) = leading.deferred.take_if(|own| now >= own.until) {
+            context.end_command(id, Err(CommandError::Refused(BEING_COMPARED.to_owned())));
+        }
+    }
+
+    /// Whether a transfer of leadership has to wait for a round. It is then made when `to` has been found equal.
+    pub(in crate::group) fn compares_before_transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
+        let compares: bool = self.compares(context);
+        let Some(leading) = self.comparing.leading.as_mut().filter(|_| compares) else {
+            return false;
+        };
+        match leading.successor {
+            Some(Successor::Equal(replica)) if replica == to => return false,
+            Some(Successor::Awaited { replica, .. }) if replica == to => return true,
+            _ => {}
+        }
+        let until: Timestamp = context
+            .now
+            .after(context.config.timing.election_timeout() * SUCCESSOR_TIMEOUTS);
+        leading.successor = Some(Successor::Awaited { replica: to, until });
+        self.begin_round(context);
+        true
+    }
+
+    pub(super) fn hand_over_if_awaited(&mut self, context: &mut DiskContext, equal: ReplicaId) {
+        if let Some(leading) = &mut self.comparing.leading
+            && matches!(leading.successor, Some(Successor::Awaited { replica, .. }) if replica == equal)
+        {
+            leading.successor = Some(Successor::Equal(equal));
+            self.transfer(context, equal);
+            self.comparing.leading.iter_mut().for_each(|own| own.successor = None);
+        }
+    }
+
+    /// Serves a command that changes members, after a pass if it needs one.
+    pub(crate) fn request_change(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
+        let changes: Vec<MemberChange> = match request {
+            ChangeRequest::Single(change) => vec![change],
+            ChangeRequest::Swap { promote, remove } if self.is_comparable(context, promote) => {
+                vec![MemberChange::Promote(promote), MemberChange::Remove(remove)]
+            }
+            ChangeRequest::Swap { .. } => Vec::new(),
+        };
+        let may_wait: bool = self.compares(context)
+            && self.set_aside().is_empty()
+            && self
+                .comparing
+                .leading
+                .as_ref()
+                .is_some_and(|own| own.deferred.is_none());
+        let mut has_begun: bool = false;
+        for change in changes.iter().filter(|_| may_wait) {
+            has_begun |= self.lacks_pass(context, change) && self.begin_pass_for(context, change.replica());
+        }
+        match self.comparing.leading.as_mut().filter(|_| has_begun) {
+            Some(leading) => {
+                let until: Timestamp = context.now.after(context.config.timing.election_timeout());
+                leading.deferred = Some(Deferred { id, request, until });
+            }
+            None => self.carry_out(context, id, request),
+        }
+    }
+
+    fn carry_out(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
+        match request {
+            ChangeRequest::Single(change) => self.change_members(context, id, &change),
+            ChangeRequest::Swap { promote, remove } => self.swap_member(context, id, promote, remove),
+        }
+    }
+
+    /// Whether the change is of a data replica that no recent pass has found equal.
+    fn lacks_pass(&self, context: &DiskContext, change: &MemberChange) -> bool {
+        let (members, replica) = (self.members.applied(), change.replica());
+        let cleared = self.comparing.leading.as_ref().and_then(|own| own.cleared.as_ref());
+        let is_cleared: bool = cleared.is_some_and(|(equal, until)| context.now < *until && equal.contains(&replica));
+        let needs_one: bool = match change {
+            MemberChange::Promote(_) => !members.is_voter(replica) && !members.is_witness(replica),
+            MemberChange::Remove(_) => replica == self.replica || self.is_comparable(context, replica),
+            _ => false,
+        };
+        needs_one && !is_cleared
+    }
+
+    /// Begins a pass that has the replica, unless one is under way or it cannot be compared. Returns whether it did.
+    fn begin_pass_for(&mut self, context: &mut DiskContext, replica: ReplicaId) -> bool {
+        let is_own: bool = replica == self.replica;
+        let has_it = |leading: &Leading| {
+            let pass = leading.pass.as_ref().filter(|pass| pass.is_for_change);
+            pass.is_some_and(|pass| is_own || pass.followers.iter().any(|one| one.replica == replica))
+        };
+        let begins: bool =
+            (is_own || self.is_comparable(context, replica)) && !self.comparing.leading.as_deref().is_some_and(has_it);
+        if begins {
+            self.begin_pass(context, ComparisonPace::Full, true);
+        }
+        begins
+    }
+
+    /// Refuses a promotion or a removal that could destroy a version of the volume, and begins the pass that it lacks.
+    pub(in crate::group) fn check_compared(
+        &mut self,
+        context: &mut DiskContext,
+        change: &MemberChange,
+    ) -> Result<(), String> {
+        if self.is_external() || !matches!(change, MemberChange::Promote(_) | MemberChange::Remove(_)) {
+            return Ok(());
+        }
+        if !self.set_aside().is_empty() {
+            return Err(
+                "the replicas differ: no member changes until the volume is salvaged from one of them".to_owned(),
+            );
+        }
+        match context.config.limits.comparison {
+            ComparisonMode::Unknown => Err("the disk has only just started: ask again".to_owned()),
+            ComparisonMode::On if self.lacks_pass(context, change) => {
+                if let MemberChange::Promote(replica) = change {
+                    self.check_caught_up(context, *replica)?;
+                }
+                if self.compares(context) {
+                    self.begin_pass_for(context, change.replica());
+                }
+                Err(BEING_COMPARED.to_owned())
+            }
+            ComparisonMode::On | ComparisonMode::Off => Ok(()),
+        }
+    }
+
+    /// A pass for a change of members has ended.
+    pub(super) fn clear_for_change(&mut self, context: &mut DiskContext, comparison: &Comparison) {
+        let Some(leading) = &mut self.comparing.leading else {
+            return;
+        };
+        let equal = comparison
+            .followers
+            .iter()
+            .filter(|one| !one.differs())
+            .map(|one| one.replica);
+        let until: Timestamp = context
+            .now
+            .after(context.config.timing.election_timeout() * CLEARED_TIMEOUTS);
+        leading.cleared = Some((equal.chain([self.replica]).collect(), until));
+        if let Some(Deferred { id, request, .. }) = leading.deferred.take() {
+            self.carry_out(context, id, request);
+        }
+    }
+}

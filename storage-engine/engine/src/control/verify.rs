@@ -1,0 +1,233 @@
+//! Has a volume's leader compare the replicas: on request, and for each scrub of a disk that has one of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::features::Feature;
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{Command, CommandReply, ComparedReplica, Comparison, ComparisonPace, Difference, Member};
+use tokio::sync::watch;
+use tonic::{Request, Status};
+
+use super::differences;
+use crate::disks::{DiskThread, ask};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{feature_gates, lookup, route};
+use crate::state::Engine;
+use crate::state::comparisons::Outcome;
+use crate::tasks::spawn_boxed;
+
+/// How long a call waits for its comparison before it says that this goes on.
+const WAIT: Duration = Duration::from_secs(5);
+/// How long a result is kept for a caller that has not fetched it.
+const KEPT: Duration = Duration::from_secs(60);
+/// A core answers when its comparison ends or fails, however long that takes.
+const COMPARISON_TIME_MAX: Duration = Duration::from_hours(24);
+/// How often a scrub asks for a volume that cannot be compared, a second apart: an election takes less.
+const SCRUB_ATTEMPTS: u32 = 3;
+
+/// Serves `VerifyVolume` on any engine.
+pub(super) async fn serve(
+    engine: &Arc<Engine>,
+    request: Request<api::VerifyVolumeRequest>,
+) -> Result<api::Verification, Status> {
+    route::require_cluster(engine)?;
+    let (is_forwarded, mut asked) = (route::was_forwarded(&request), request.into_inner());
+    let catalogue: Arc<Catalogue> = route::catalogue_soon(engine).await?;
+    let volume: &VolumeRecord = match asked.volume_id {
+        0 => lookup::volume(&catalogue, &asked.name)?,
+        id => (catalogue.volumes.get(&GroupId(id))).ok_or_else(|| Status::not_found("the volume was deleted"))?,
+    };
+    if let Some(node) = feature_gates::older_than(engine, &catalogue, Feature::Comparison).next() {
+        return Err(Status::failed_precondition(format!(
+            "engine '{}' is of an earlier release, which cannot compare replicas: upgrade it",
+            node.name
+        )));
+    }
+    let seen: Survey = survey::survey(engine, &catalogue, Some(volume)).await;
+    let no_leader = || Status::unavailable(format!("volume '{}' has no leader now", volume.name));
+    let (leader, _) = survey::leader_of(volume, &seen).ok_or_else(no_leader)?;
+    if volume.member_changes.set_aside.contains(&leader.replica) {
+        return Err(Status::unavailable(format!(
+            "the replicas of volume '{}' differ, and none that has its clients' version leads: see `cairn runbook ReplicasDiffer`",
+            volume.name
+        )));
+    }
+    if let Some(thread) = engine.disks.thread_of(leader.disk) {
+        return here(engine, &catalogue, volume, thread, &asked).await;
+    }
+    let node = catalogue.nodes.get(&leader.node).filter(|_| !is_forwarded);
+    let mut client = engine.channels.client(&node.ok_or_else(no_leader)?.control_address)?;
+    asked.volume_id = volume.group.get();
+    Ok(client.verify_volume(route::forward(asked)).await?.into_inner())
+}
+
+async fn here(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    thread: Arc<dyn DiskThread>,
+    asked: &api::VerifyVolumeRequest,
+) -> Result<api::Verification, Status> {
+    let key: (GroupId, u64) = (volume.group, asked.request_id);
+    let pace: ComparisonPace = match asked.background {
+        true => ComparisonPace::Background,
+        false => ComparisonPace::Full,
+    };
+    let mut outcome: Outcome = (engine.comparisons.lock().volumes.entry(key))
+        .or_insert_with(|| begin(Arc::clone(engine), thread, key, pace))
+        .clone();
+    let _ = tokio::time::timeout(WAIT, outcome.wait_for(Option::is_some)).await;
+    let Some(result) = outcome.borrow().clone() else {
+        return Ok(api::Verification::default());
+    };
+    engine.comparisons.lock().volumes.remove(&key);
+    let comparison: Comparison = match result {
+        Ok(CommandReply::Compared(comparison)) => comparison,
+        Ok(other) => return Err(Status::internal(format!("a comparison has ended with {other:?}"))),
+        Err(error) => {
+            return Err(Status::unavailable(format!("volume '{}': {error}", volume.name)));
+        }
+    };
+    let different = comparison.followers.iter().filter(|one| one.differs());
+    let difference = Difference {
+        generation: volume.member_changes.generation(),
+        set_aside: different.map(|one| one.replica).collect(),
+    };
+    // So that the status has it when the caller looks.
+    if volume.is_news(comparison.leader, &difference) {
+        differences::report(engine, volume.group, comparison.leader, &difference).await;
+    }
+    Ok(verification(catalogue, volume, &comparison))
+}
+
+fn begin(engine: Arc<Engine>, thread: Arc<dyn DiskThread>, key: (GroupId, u64), pace: ComparisonPace) -> Outcome {
+    let (sender, outcome) = watch::channel(None);
+    spawn_boxed(async move {
+        sender.send_replace(Some(
+            ask(&thread, Command::Compare(key.0, pace), COMPARISON_TIME_MAX).await,
+        ));
+        if tokio::time::timeout(KEPT, sender.closed()).await.is_err() {
+            engine.comparisons.lock().volumes.remove(&key);
+        }
+    });
+    outcome
+}
+
+fn verification(catalogue: &Catalogue, volume: &VolumeRecord, comparison: &Comparison) -> api::Verification {
+    let mut others: Vec<u64> = Vec::new();
+    let mut describe = |member: Member| {
+        let found: Option<&ComparedReplica> = comparison.followers.iter().find(|one| one.replica == member.replica);
+        let different: Option<&ComparedReplica> = found.filter(|one| one.differs());
+        others.extend(different.map(|one| one.version).filter(|own| !others.contains(own)));
+        let version: usize = match different {
+            Some(one) => 2 + others.iter().take_while(|own| **own != one.version).count(),
+            None => (found.is_some() || member.replica == comparison.leader).into(),
+        };
+        let extent = |range: &std::ops::Range<u64>| {
+            let offset: u64 = range.start * BLOCK_BYTES;
+            api::ByteRange {
+                offset,
+                length: (range.end * BLOCK_BYTES).min(volume.size_bytes).saturating_sub(offset),
+            }
+        };
+        api::VerifiedReplica {
+            replica_id: member.replica.get(),
+            node: catalogue.node_name(member.node),
+            disk_id: member.disk.to_string(),
+            version: u32::try_from(version).unwrap_or(u32::MAX),
+            set_aside: different.is_some() || volume.member_changes.set_aside.contains(&member.replica),
+            state_differs: different.is_some_and(|one| one.is_state_different),
+            different_bytes: different
+                .map_or(0, |one| one.different_blocks * BLOCK_BYTES)
+                .min(volume.size_bytes),
+            ranges: different.iter().flat_map(|one| &one.ranges).map(extent).collect(),
+        }
+    };
+    let has_taken_part = |replica: ReplicaId| {
+        replica == comparison.leader || comparison.followers.iter().any(|one| one.replica == replica)
+    };
+    // A new replica that is still being filled is compared before it counts.
+    let members = volume
+        .members_and_coming()
+        .filter(|member| !member.is_witness() && (has_taken_part(member.replica) || volume.members().contains(member)));
+    api::Verification {
+        done: true,
+        index: comparison.index.get(),
+        replicas: members.map(&mut describe).collect(),
+    }
+}
+
+/// A scrub of a disk or region was requested: compares its volumes meanwhile.
+pub(super) fn begin_with_scrub(engine: &Arc<Engine>, disk: DiskId) {
+    engine.comparisons.lock().requested.insert(disk);
+    compare_disk(engine, disk);
+}
+
+/// A pass of scrubbing has ended. One that began automatically is followed by the comparison.
+pub(crate) fn follow_scrub(engine: &Arc<Engine>, disk: DiskId) {
+    let was_requested: bool = engine.comparisons.lock().requested.remove(&disk);
+    if !was_requested && !engine.signals.is_draining() && !is_comparing(engine, disk) {
+        compare_disk(engine, disk);
+    }
+}
+
+pub(super) fn stop_with_scrub(engine: &Engine, disk: DiskId) {
+    let mut running = engine.comparisons.lock();
+    running.requested.remove(&disk);
+    running.disks.remove(&disk).inspect(|task| task.abort());
+}
+
+pub(super) fn is_comparing(engine: &Engine, disk: DiskId) -> bool {
+    let running = engine.comparisons.lock();
+    running.disks.get(&disk).is_some_and(|task| !task.is_finished())
+}
+
+/// Compares the volumes on a disk one after the other, from the first.
+fn compare_disk(engine: &Arc<Engine>, disk: DiskId) {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let volumes = view.replicas_on(disk).map(|(volume, _)| volume);
+    let volumes = volumes.filter(|volume| !volume.deleting && volume.shape().data > 1);
+    let groups: Vec<GroupId> = match feature_gates::are_known(engine, &view, Feature::Comparison) {
+        true => volumes.map(|volume| volume.group).collect(),
+        false => Vec::new(),
+    };
+    let own: Arc<Engine> = Arc::clone(engine);
+    let task = spawn_boxed(async move {
+        for group in groups {
+            compare_for_scrub(&own, group).await;
+        }
+    });
+    (engine.comparisons.lock().disks.insert(disk, task)).inspect(|earlier| earlier.abort());
+}
+
+async fn compare_for_scrub(engine: &Arc<Engine>, group: GroupId) {
+    let request = api::VerifyVolumeRequest {
+        volume_id: group.get(),
+        request_id: getrandom::u64().unwrap_or_default(),
+        background: true,
+        ..Default::default()
+    };
+    let mut attempts: u32 = 0;
+    let found: api::Verification = loop {
+        match serve(engine, Request::new(request.clone())).await {
+            Ok(found) if found.done => break found,
+            Ok(_) => {}
+            Err(status) if attempts + 1 == SCRUB_ATTEMPTS => {
+                return tracing::warn!(%group, problem = status.message(), "the scrub cannot compare a volume's replicas");
+            }
+            Err(_) => {
+                attempts += 1;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        }
+    };
+    if found.replicas.iter().any(|replica| replica.set_aside) {
+        // The scrub's result is read from this engine's copy of the catalogue.
+        let is_known = |view: &Arc<Catalogue>| view.volumes.get(&group).is_none_or(|own| own.difference().is_some());
+        let _ = tokio::time::timeout(WAIT, engine.meta.watch_view().wait_for(is_known)).await;
+    }
+}

@@ -1,0 +1,136 @@
+//! A replica that differs in one block, with valid checksums, is found, and no version is lost until a person has chosen.
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, forge, wait};
+use serde_json::json;
+
+use crate::scene::{self, TIMEOUT, VOLUME};
+
+const FORGED: usize = 2;
+
+/// A volume on the first three engines, whose third replica differs.
+fn with_difference(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    let options = ClusterOptions {
+        disk_bytes: 128 << 20,
+        ..ClusterOptions::default()
+    };
+    with_fresh(&options, |cluster| {
+        cluster.create_volume(VOLUME, 8 << 20)?;
+        cluster.add_engine(&options)?;
+        wait::until("the replicas are equal", TIMEOUT, || {
+            cluster.json(&["volume", "verify", VOLUME])
+        })?;
+        forge::replica(cluster, VOLUME, FORGED)?;
+        scene::healthy(cluster)?;
+        work(cluster)
+    })
+}
+
+fn fails_with(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
+    let ran = cluster.run(&Vec::from_iter(line.split(' ')))?;
+    ensure!(
+        ran.code != Some(0) && ran.text().contains(words),
+        "{line}: {}",
+        ran.text()
+    );
+    Ok(())
+}
+
+fn block(cluster: &Cluster, engine: usize) -> Result<Vec<u8>> {
+    let export = format!("{VOLUME},access=read");
+    Client::connect(&cluster.engines[engine].nbd_tcp(), &export)?.read(forge::OFFSET, 4096)
+}
+
+#[test]
+fn a_scrub_names_the_replica_and_clients_keep_their_version_until_it_is_chosen() -> Result<()> {
+    with_difference(|cluster| {
+        let disk = cluster.disk_id(FORGED)?;
+        fails_with(
+            cluster,
+            &format!("disk scrub {disk} --rate 1GiB --wait"),
+            "'v' differs on c ",
+        )?;
+        fails_with(cluster, "status", "ReplicasDiffer")?;
+
+        // The catalogue remembers it. A writer on that node would otherwise attract the leadership.
+        cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
+        cluster.start_engines()?;
+        let mut client = wait::until("the volume opens", TIMEOUT, || {
+            Client::connect(&cluster.engines[FORGED].nbd_tcp(), VOLUME)
+        })?;
+        for _ in 0..20 {
+            client.write(0, &[1; 4096])?;
+            ensure!(
+                client.read(forge::OFFSET, 4096)? == forge::original(),
+                "the other version is served"
+            );
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        client.disconnect()?;
+        wait::until("all are compared", TIMEOUT, || {
+            let found = cluster.run(&["volume", "verify", VOLUME, "-o", "json"])?.json()?;
+            let replicas = found["replicas"].as_array().context("no replicas")?;
+            ensure!(replicas.iter().map(|own| &own["version"]).eq(&[1, 1, 2]), "{found}");
+            let range = json!([{"offset": forge::OFFSET, "length": 2 << 20}]);
+            ensure!(replicas[FORGED]["ranges"] == range, "{found}");
+            Ok(())
+        })?;
+
+        fails_with(cluster, "volume salvage v --yes", "--from")?;
+        cluster.json(&["volume", "salvage", VOLUME, "--from", "c", "--yes"])?;
+        scene::healthy(cluster)?;
+        wait::until("the replicas are equal", TIMEOUT, || {
+            cluster.json(&["volume", "verify", VOLUME])
+        })?;
+        ensure!(
+            block(cluster, 0)? == forge::forged(),
+            "the minority's version was not kept"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_move_finds_the_difference_and_removes_no_peer() -> Result<()> {
+    with_difference(|cluster| {
+        fails_with(
+            cluster,
+            "volume move v --from b --to d --timeout 60s",
+            "'v' differs on c ",
+        )?;
+        fails_with(cluster, "volume move v --from a --to d", "ReplicasDiffer")?;
+        fails_with(cluster, "volume replicas v --count 1", "ReplicasDiffer")?;
+        let volume = cluster.volume(VOLUME)?;
+        let replicas = volume["replicas"].as_array().context("no replicas")?;
+        for node in ["a", "b", "c"] {
+            let is_voter = |role: &serde_json::Value| role == "leader" || role == "follower";
+            ensure!(
+                replicas.iter().any(|own| own["node"] == node && is_voter(&own["role"])),
+                "{volume}"
+            );
+        }
+        ensure!(
+            volume["health"] == "degraded" && volume["set_aside"] == json!(["c"]),
+            "{volume}"
+        );
+        ensure!(
+            block(cluster, FORGED)? == forge::original(),
+            "the other version is served"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_replica_that_is_offline_is_not_called_equal() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cluster.create_volume(VOLUME, 8 << 20)?;
+        scene::healthy(cluster)?;
+        cluster.engines[FORGED].kill()?;
+        wait::until("the others are compared", TIMEOUT, || {
+            fails_with(cluster, "volume verify v", "not compared on c")
+        })
+    })
+}
