@@ -97,6 +97,7 @@ impl World {
             nodes: NODES,
             disk_bytes: (segments * segment_mib) << 20,
             segment_bytes: segment_mib << 20,
+            compares: true,
             ..Setup::new(seed)
         };
         setup.limits.scrub.bytes_per_s = 0;

@@ -6,6 +6,7 @@
 //! The cluster injects no faults itself: a test or [`crate::run`] does.
 
 mod checkpoints;
+mod comparisons;
 mod control;
 mod export;
 mod links;
@@ -22,7 +23,9 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::LeaseStatus;
 use cairn_core::config::{CoreConfig, Limits, Timing};
-use cairn_core::event::{Command, Damage, DeviceId, DiskFault, Effect, Event, IoId, RecoverySummary, Report};
+use cairn_core::event::{
+    Command, Damage, DeviceId, Difference, DiskFault, Effect, Event, IoId, RecoverySummary, Report,
+};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::MemberChange;
 use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
@@ -76,6 +79,10 @@ pub struct Setup {
     pub link_latency: (u64, u64),
     pub drift_ppm_max: u64,
     pub mutant: Mutant,
+    /// Leaders compare the block maps of their volumes about once a second.
+    pub compares: bool,
+    /// A test makes replicas differ.
+    pub may_differ: bool,
 }
 
 impl Setup {
@@ -101,6 +108,8 @@ impl Setup {
             link_latency: (20 * MICROSECOND, 300 * MICROSECOND),
             drift_ppm_max: 2_000,
             mutant: Mutant::default(),
+            compares: false,
+            may_differ: false,
         }
     }
 
@@ -236,6 +245,8 @@ pub struct Cluster {
     pub rows: RowCounts,
     /// What checkpoints and collection have done on all disks.
     pub space: SpaceCounts,
+    /// What leaders have last reported.
+    pub differences: BTreeMap<GroupId, Difference>,
     links: BTreeMap<(usize, usize), Link>,
     agenda: BinaryHeap<Planned>,
     agenda_last: u64,
@@ -299,6 +310,7 @@ impl Cluster {
             secrets: secrets::Secrets::default(),
             rows: RowCounts::default(),
             space: SpaceCounts::default(),
+            differences: BTreeMap::new(),
         };
         for from in 0..cluster.nodes.len() {
             for to in 0..cluster.nodes.len() {
@@ -541,6 +553,10 @@ impl Cluster {
                 let result = read.finish();
                 self.carry_out_one(number, Effect::DeviceReply { device, tag, result });
             }
+            Effect::CommandReply {
+                id: comparisons::UNAWAITED,
+                ..
+            } => {}
             Effect::CommandReply { id, result } => {
                 let previous = self.nodes[number].command_replies.insert(id, result);
                 assert!(previous.is_none(), "two replies to {id:?}");
@@ -595,7 +611,9 @@ impl Cluster {
                 let before = std::mem::replace(&mut self.nodes[number].pages_read, status.map_pages_read);
                 self.space.read += status.map_pages_read - before;
                 self.nodes[number].has_told_room = true;
+                self.compare_led_volumes(number);
             }
+            Report::ReplicasDiffer { group, difference, .. } => self.on_difference(group, difference),
             _ => {}
         }
     }

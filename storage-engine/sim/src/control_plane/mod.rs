@@ -160,6 +160,7 @@ impl World {
         let mut setup = Setup {
             nodes: nodes + SPARES,
             disk_bytes: DISK_BYTES,
+            compares: true,
             ..Setup::new(seed)
         };
         setup.limits.log_kept_max = [20, 100, 65_536][rng.pick(3)];

@@ -46,6 +46,7 @@ impl World {
             nodes: NODES,
             disk_bytes: 96 << 20,
             segment_bytes: 2 << 20,
+            compares: true,
             ..Setup::new(seed)
         };
         setup.limits.scrub.bytes_per_s = 0;

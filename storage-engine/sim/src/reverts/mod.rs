@@ -44,6 +44,7 @@ pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Viola
             mutant,
             disk_bytes: 128 << 20,
             segment_bytes: 2 << 20,
+            compares: true,
             ..Setup::new(seed)
         };
         setup.limits.map_bytes_max = [0, 16 << 10][rng.pick(2)];

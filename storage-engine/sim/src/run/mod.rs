@@ -161,6 +161,7 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         has_caches: scenario.has_caches,
         drift_ppm_max: 0,
         mutant,
+        compares: true,
         ..Setup::new(scenario.seed)
     };
     setup.limits.link_bytes_max = scenario.link_bytes_max;

@@ -57,6 +57,7 @@ pub(super) fn check(seed: u64, mutant: Mutant) {
         disk_bytes: 64 << 20,
         segment_bytes: 2 << 20,
         mutant,
+        compares: true,
         ..Setup::new(seed)
     };
     setup.limits.log_kept_max = if rng.chance(50) { 8 } else { 1000 };

@@ -44,6 +44,7 @@ pub(super) fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Counts {
         segment_bytes: 2 << 20,
         link_latency: (20 * MICROSECOND, choose(&mut rng, &[300, 300, 8_000]) * MICROSECOND),
         mutant,
+        compares: true,
         ..Setup::new(seed)
     };
     setup.limits.log_kept_max = choose(&mut rng, &[20, 20, 200, 65_536]);

@@ -21,6 +21,7 @@ fn world(seed: u64, is_printing: bool, mutant: Mutant) -> World {
         disk_bytes: 56 << 20,
         segment_bytes: 2 << 20,
         mutant,
+        compares: true,
         ..Setup::new(seed)
     };
     setup.limits.log_kept_max = 20;

@@ -1,0 +1,271 @@
+//! Replicas that differ are found, and none of them is promoted, removed or believed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::BlockOp;
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_api::units::Lba;
+use cairn_core::config::ComparisonMode;
+use cairn_core::event::{
+    Command, CommandReply, Comparison, ComparisonPace, DeviceId, Event, GroupSpec, Member, MemberChange, Salvage,
+};
+use cairn_format::entry::EntryHeader;
+use cairn_format::peer::{PeerEntry, PeerMessage, RaftKind, RaftMessage};
+use cairn_sim::cluster::{Cluster, Setup, disk_id, node_id, read_bytes};
+
+const VOLUME: GroupId = GroupId(2);
+/// More than one round takes.
+const LEAVES: u64 = 300;
+const LEAF_BYTES: u64 = 2 << 20;
+/// The leaf in which replicas come to differ.
+const LEAF: u64 = 290;
+const A_WHILE: Duration = Duration::from_secs(3);
+
+/// A volume that is led and used on node 0, with a block in each leaf.
+struct Scene {
+    cluster: Cluster,
+    spec: GroupSpec,
+    device: DeviceId,
+}
+
+impl Scene {
+    fn new(seed: u64, members: usize) -> Self {
+        let mut setup = Setup {
+            nodes: 4,
+            may_differ: true,
+            ..Setup::new(seed)
+        };
+        // So that leaves are evicted.
+        setup.limits.map_bytes_max = 32 << 10;
+        let mut cluster = Cluster::new(setup);
+        let spec = cluster.spec(VOLUME, LEAVES * 512, members);
+        cluster.create(&spec);
+        let device = cluster.open(0, &spec);
+        let mut scene = Self { cluster, spec, device };
+        (0..LEAVES).for_each(|leaf| scene.write(leaf * LEAF_BYTES));
+        assert_eq!(scene.cluster.leader(VOLUME), Some(0));
+        scene
+    }
+
+    fn write(&mut self, offset: u64) {
+        let data = Bytes::from(vec![7; 4096]);
+        self.cluster
+            .call(0, self.device, BlockOp::Write { offset, data })
+            .unwrap();
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.cluster.kill(node);
+        self.cluster.start(node);
+        self.cluster.await_recovery();
+        self.cluster.run(A_WHILE);
+    }
+
+    fn set_mode(&mut self, mode: ComparisonMode) {
+        self.cluster
+            .command(0, Command::SetComparison(mode, Vec::new()))
+            .unwrap();
+    }
+
+    /// The nodes lose a write while nothing is compared, and restart: only their maps tell.
+    fn diverge(&mut self, nodes: &[usize]) {
+        self.set_mode(ComparisonMode::Off);
+        self.forge_next_entry(nodes);
+        self.cluster.run(A_WHILE);
+        nodes.iter().for_each(|node| self.restart(*node));
+        self.set_mode(ComparisonMode::On);
+        self.cluster.run(A_WHILE);
+        assert!(self.set_aside().is_empty());
+    }
+
+    fn compare(&mut self) -> Comparison {
+        match self.cluster.command(0, Command::Compare(VOLUME, ComparisonPace::Full)) {
+            Ok(CommandReply::Compared(comparison)) => comparison,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Asks several times, and returns the last answer.
+    fn change(&mut self, change: MemberChange) -> Result<CommandReply, String> {
+        let mut ask = || {
+            self.cluster.run(Duration::from_secs(1));
+            let group = VOLUME;
+            let answer = self.cluster.command(0, Command::ChangeMembers { group, change });
+            answer.map_err(|error| error.to_string())
+        };
+        ask().or_else(|_| ask()).or_else(|_| ask())
+    }
+
+    fn set_aside(&self) -> Vec<u64> {
+        let found = self.cluster.differences.get(&VOLUME).into_iter();
+        found.flat_map(|own| &own.set_aside).map(|own| own.get()).collect()
+    }
+
+    /// Gives the nodes another entry than the leader's next, with the same index and term, as a leader that reuses its term does.
+    fn forge_next_entry(&mut self, nodes: &[usize]) {
+        self.cluster.run(A_WHILE);
+        let status = self.cluster.status(0, VOLUME);
+        let header = EntryHeader::Zero {
+            epoch: status.epoch,
+            lba: Lba(LEAF * 512 + 1),
+            blocks: 1,
+            allocate: false,
+        };
+        let append = |to| RaftMessage {
+            group: VOLUME,
+            kind: RaftKind::Append,
+            from: ReplicaId(99),
+            to,
+            term: status.term,
+            log_term: status.last_term,
+            index: status.last,
+            commit: status.committed,
+            commit_term: Default::default(),
+            reject: false,
+            reject_hint: LogIndex(0),
+            context: Bytes::new(),
+            stamp_ns: 0,
+            free_blocks: 0,
+            room_blocks: 0,
+            entries: vec![PeerEntry {
+                term: status.term,
+                index: status.last.next(),
+                header: header.encode(),
+                payload: Bytes::new(),
+            }],
+        };
+        for node in nodes {
+            let to = self.cluster.status(*node, VOLUME).replica;
+            let (from, messages) = (disk_id(3), vec![PeerMessage::Raft(append(to))]);
+            self.cluster.deliver(*node, Event::Peer { from, messages });
+        }
+        self.cluster.run(Duration::from_millis(5));
+        self.write(LEAF * LEAF_BYTES + 4096);
+    }
+}
+
+#[test]
+fn a_follower_that_restarted_beside_an_idle_volume_is_compared() {
+    let mut scene = Scene::new(1, 3);
+    scene.restart(2);
+    scene.cluster.run(Duration::from_secs(30));
+    let followers = scene.compare().followers;
+    assert!(
+        followers.len() == 2 && followers.iter().all(|one| !one.differs()),
+        "{followers:?}"
+    );
+    assert!(scene.change(MemberChange::Remove(ReplicaId(3))).is_ok());
+}
+
+#[test]
+fn another_entry_is_found_in_ordinary_traffic() {
+    let mut scene = Scene::new(2, 3);
+    scene.forge_next_entry(&[1]);
+    scene.cluster.run(A_WHILE);
+    assert_eq!(scene.set_aside(), [2]);
+}
+
+#[test]
+fn leadership_is_not_handed_to_a_replica_that_has_just_gone_wrong() {
+    let mut scene = Scene::new(3, 3);
+    scene.forge_next_entry(&[1]);
+    assert!(scene.set_aside().is_empty(), "it is too early to tell");
+    scene.cluster.transfer_leader(&scene.spec, 1).unwrap();
+    scene.cluster.run(A_WHILE);
+    assert_eq!((scene.cluster.nodes[1].elections_won, scene.set_aside()), (0, vec![2]));
+}
+
+#[test]
+fn a_learner_that_differs_is_not_promoted() {
+    let mut scene = Scene::new(4, 1);
+    let learner = Member::data(ReplicaId(9), node_id(1), disk_id(1));
+    scene.cluster.make_replica(1, &scene.spec, learner.replica).unwrap();
+    scene.change(MemberChange::AddLearner(learner)).unwrap();
+    scene.cluster.run(A_WHILE);
+    scene.diverge(&[1]);
+    assert!(
+        scene
+            .change(MemberChange::Promote(learner.replica))
+            .unwrap_err()
+            .contains("differ")
+    );
+    assert_eq!(scene.set_aside(), [9]);
+}
+
+#[test]
+fn a_removal_finds_a_difference_of_any_replica() {
+    let mut scene = Scene::new(5, 3);
+    scene.diverge(&[2]);
+    for replica in [2, 1, 3] {
+        assert!(
+            scene
+                .change(MemberChange::Remove(ReplicaId(replica)))
+                .unwrap_err()
+                .contains("differ")
+        );
+    }
+    assert_eq!(scene.cluster.leader(VOLUME), Some(0));
+}
+
+#[test]
+fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
+    let mut scene = Scene::new(6, 3);
+    scene.diverge(&[1, 2]);
+    let [one, other] = &scene.compare().followers[..] else {
+        panic!("not all are compared")
+    };
+    assert!(one.ranges.iter().eq([&(LEAF * 512..(LEAF + 1) * 512)]), "{one:?}");
+    assert_eq!((one.version, scene.set_aside()), (other.version, vec![2, 3]));
+    let difference = scene.cluster.differences[&VOLUME].clone();
+    let recorded = Command::SetComparison(ComparisonMode::On, vec![(VOLUME, difference)]);
+    scene.cluster.crash(0);
+    for node in [1, 2] {
+        scene.cluster.command(node, recorded.clone()).unwrap();
+    }
+
+    let (offset, length) = (LEAF * LEAF_BYTES + 4096, 4096);
+    let device = scene.cluster.open(3, &scene.spec);
+    let tag = scene.cluster.submit(3, device, BlockOp::Read { offset, length });
+    scene.cluster.run(Duration::from_secs(10));
+    assert!(scene.cluster.leader(VOLUME).is_some());
+    assert!(
+        scene.cluster.take_reply(3, device, tag).is_none(),
+        "another version is served"
+    );
+    scene.cluster.start(0);
+    scene.cluster.run(Duration::from_secs(10));
+    assert_eq!(
+        read_bytes(scene.cluster.take_reply(3, device, tag).unwrap()),
+        vec![7; 4096]
+    );
+
+    // A person chooses the other version.
+    scene.cluster.is_salvaged = true;
+    let change = MemberChange::Salvage(Salvage {
+        survivor: scene.spec.members[1],
+        replica_last: ReplicaId(3),
+        generation: 1,
+    });
+    scene
+        .cluster
+        .command(1, Command::ChangeMembers { group: VOLUME, change })
+        .unwrap();
+    let device = scene.cluster.open(1, &scene.spec);
+    let read = scene
+        .cluster
+        .call_within(1, device, BlockOp::Read { offset, length }, Duration::from_secs(10));
+    assert_eq!(read_bytes(read.unwrap()), vec![0; 4096]);
+}
+
+#[test]
+fn no_member_is_removed_before_a_disk_knows_whether_to_compare() {
+    let mut scene = Scene::new(7, 3);
+    scene.diverge(&[2]);
+    let mut remove_under = |mode| {
+        scene.set_mode(mode);
+        scene.change(MemberChange::Remove(ReplicaId(3)))
+    };
+    assert!(remove_under(ComparisonMode::Unknown).is_err());
+    assert!(remove_under(ComparisonMode::Off).is_ok(), "an earlier release is asked");
+}
