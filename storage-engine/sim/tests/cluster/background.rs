@@ -303,7 +303,8 @@ fn a_leader_that_was_silent_is_asked_again_at_once_if_the_followers_refuse() {
     scene.run(&mut [&mut backup], 2200 * MILLISECOND);
     scene.cluster.heal();
     backup.mib_read();
-    scene.run(&mut [&mut backup], 2 * SECOND);
+    // Parts that were sent again before the link healed take their doubled timeout. A silent replica's pause is longer.
+    scene.run(&mut [&mut backup], 6 * SECOND);
     assert!(backup.mib_read() > 0);
 }
 

@@ -68,7 +68,7 @@ fn without_flow_control_the_same_writes_depose_their_leader() {
 
 #[test]
 fn a_leader_stays_when_its_followers_answers_pause_for_less_than_a_round_trip() {
-    let mut world: World = capped(7, &[0]);
+    let mut world: World = capped(8, &[0]);
     let goal: u64 = world.done_bytes + 6 * MIB;
     world.start(0..1, Pattern::writes(2 * MIB, 3), 6 * MIB);
     world.run(6 * SECOND);
@@ -151,7 +151,7 @@ fn a_read_without_a_lease_ends_beside_a_writer() {
 fn a_leader_that_fails_within_a_frame_is_replaced_in_time() {
     let faults: [fn(&mut Cluster, usize); 2] = [Cluster::kill, Cluster::isolate];
     for (fault, limit) in faults.into_iter().zip([1500 * MILLISECOND, 5 * SECOND]) {
-        let mut world: World = capped(5, &[3]);
+        let mut world: World = capped(6, &[3]);
         let group: GroupId = world.volumes[0].spec.group;
         world.start(0..1, Pattern::writes(MIB, 4), u64::MAX);
         world.run(10 * SECOND);

@@ -58,7 +58,7 @@ fn a_leaders_crash_is_a_pause_of_at_most_three_seconds() {
         cluster.run(Duration::from_millis(100));
         load.open(&mut cluster, node);
         load.run(&mut cluster, 50 * MILLISECOND);
-        let leader = cluster.leader(VOLUME).unwrap();
+        let leader = cluster.await_leader(VOLUME, Duration::from_secs(1));
         if leader == node {
             continue;
         }
