@@ -57,12 +57,12 @@ pub enum Feature {
     PortalMoves,
     /// Writers may use free segments that earlier releases reserve.
     BurstPool,
-    /// Replicas compare themselves, and those that differ are set aside.
-    Comparison,
     /// Volumes with two replicas and a witness.
     Witness,
     /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
     Standing,
+    /// Replicas compare themselves, and those that differ are set aside.
+    Comparison,
 }
 
 impl Feature {
@@ -74,7 +74,6 @@ impl Feature {
     /// The first version of the rules that has it.
     pub const fn since(self) -> u32 {
         match self {
-            Self::Comparison => 14,
             Self::DottedNames => 1,
             Self::ReplicaCounts => 2,
             Self::LostDisks => 3,
@@ -89,7 +88,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
-            Self::Standing => 14,
+            Self::Standing | Self::Comparison => 14,
         }
     }
 }

@@ -147,7 +147,15 @@ impl Group {
         ];
         let snapshots = self.map.state_snapshots();
         let snapshots = snapshots.flat_map(|own| [own.id.get(), own.at.get(), own.size_blocks]);
-        let all = numbers.into_iter().chain(snapshots);
+        let standing = attachment.standing().into_iter();
+        let bounds = standing.flat_map(|own| {
+            [
+                own.deleted_at.get(),
+                own.snapshot_unnamed_at.get(),
+                own.rewritten_at.get(),
+            ]
+        });
+        let all = numbers.into_iter().chain(bounds).chain(snapshots);
         all.fold(1, |digest: u64, number: u64| mix(digest).wrapping_add(number))
     }
 }

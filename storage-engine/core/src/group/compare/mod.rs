@@ -5,7 +5,7 @@
 //! the moment when it has applied exactly that entry, and the leader compares them ([`round`]). Nothing is written and no write waits,
 //! so it works on a full disk, and changes no stored format. The digests are of:
 //! - the entries that were applied, as a running sum;
-//! - the state outside the block map: attachment, size, snapshots and members;
+//! - the state outside the block map: attachment, standing, size, snapshots and members;
 //! - if asked for, up to 128 leaves of the block map, which has a checksum of every block.
 //!
 //! A leader makes a round once in each election timeout in which it has applied anything, at once after its election, and before it
