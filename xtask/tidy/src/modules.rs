@@ -73,7 +73,7 @@ const CATALOGUE_ROWS: Rows = &[
 /// Within the catalogue, what each command does.
 const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
-    &["encryption", "nodes", "rebuilds", "settings"],
+    &["differences", "encryption", "nodes", "rebuilds", "settings"],
     &["deletion", "drains", "policy", "sharing", "terms", "usage"],
     &["salvage", "snapshots"],
     &["bin", "clones", "group_snapshots", "history"],
