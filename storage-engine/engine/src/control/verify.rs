@@ -27,7 +27,7 @@ const KEPT: Duration = Duration::from_secs(60);
 /// A core answers when its comparison ends or fails, however long that takes.
 const COMPARISON_TIME_MAX: Duration = Duration::from_hours(24);
 /// How often a scrub asks for a volume that cannot be compared, a second apart: an election takes less.
-const SCRUB_ATTEMPTS: u32 = 3;
+const SCRUB_ATTEMPTS: u32 = 5;
 
 /// Serves `VerifyVolume` on any engine.
 pub(super) async fn serve(
@@ -198,32 +198,33 @@ fn compare_disk(engine: &Arc<Engine>, disk: DiskId) {
     let own: Arc<Engine> = Arc::clone(engine);
     let task = spawn_boxed(async move {
         for group in groups {
-            compare_for_scrub(&own, group).await;
+            compare_for_scrub(&own, disk, group).await;
         }
     });
     (engine.comparisons.lock().disks.insert(disk, task)).inspect(|earlier| earlier.abort());
 }
 
-async fn compare_for_scrub(engine: &Arc<Engine>, group: GroupId) {
+async fn compare_for_scrub(engine: &Arc<Engine>, disk: DiskId, group: GroupId) {
     let request = api::VerifyVolumeRequest {
         volume_id: group.get(),
         request_id: getrandom::u64().unwrap_or_default(),
         background: true,
         ..Default::default()
     };
+    let is_left_out = |one: &api::VerifiedReplica| one.version == 0 && one.disk_id == disk.to_string();
     let mut attempts: u32 = 0;
     let found: api::Verification = loop {
-        match serve(engine, Request::new(request.clone())).await {
-            Ok(found) if found.done => break found,
-            Ok(_) => {}
-            Err(status) if attempts + 1 == SCRUB_ATTEMPTS => {
-                return tracing::warn!(%group, problem = status.message(), "the scrub cannot compare a volume's replicas");
-            }
-            Err(_) => {
-                attempts += 1;
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
+        let problem: String = match serve(engine, Request::new(request.clone())).await {
+            Ok(found) if !found.done => continue,
+            Ok(found) if found.replicas.iter().any(is_left_out) => "the replica on this disk is behind".to_owned(),
+            Ok(found) => break found,
+            Err(status) => status.message().to_owned(),
+        };
+        attempts += 1;
+        if attempts == SCRUB_ATTEMPTS {
+            return tracing::warn!(%group, problem, "the scrub cannot compare a volume's replicas");
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     };
     if found.replicas.iter().any(|replica| replica.set_aside) {
         // The scrub's result is read from this engine's copy of the catalogue.
