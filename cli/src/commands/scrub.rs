@@ -1,6 +1,6 @@
 //! `cairn disk scrub`: starts a scrub, shows its progress, and optionally waits for it to finish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use cairn_api::control::{self, ScrubAction};
@@ -64,8 +64,14 @@ fn require_ended(view: &ScrubView, asked: Instant) -> Result<(), CliError> {
     ))
 }
 
-/// Fails if the replicas of a volume on any of these disks differ.
+/// Fails if the replicas of a volume on any of these disks differ, and names the volumes for which that is not known.
 fn refuse_differences(all: &ScrubListView) -> Result<(), CliError> {
+    let uncompared: BTreeSet<&String> = all.disks.iter().flat_map(|view| &view.uncompared_volumes).collect();
+    for name in uncompared {
+        crate::output::remark(&format!(
+            "Not all replicas of volume '{name}' were compared. `cairn volume verify {name}` says why."
+        ));
+    }
     let volumes = all.disks.iter().flat_map(|view| &view.differing_volumes);
     let volumes: BTreeMap<&String, &Vec<String>> = volumes.collect();
     verify::refuse_differences(

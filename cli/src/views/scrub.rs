@@ -38,6 +38,9 @@ pub struct ScrubView {
     /// The volumes on this disk whose replicas differ, each with the nodes that are set aside.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub differing_volumes: BTreeMap<String, Vec<String>>,
+    /// The volumes on this disk of which the last pass could not compare all replicas.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uncompared_volumes: Vec<String>,
 }
 
 /// A pass: what was read, and what was noticed on the disk meanwhile.
@@ -76,6 +79,7 @@ impl ScrubView {
             last_ended_s_ago: scrub.last.as_ref().map(|_| scrub.last_ended_s_ago),
             next_in_s: scrub.next_in_s,
             lost_volumes: scrub.lost_volumes.clone(),
+            uncompared_volumes: scrub.uncompared_volumes.clone(),
             differing_volumes: (scrub.differing_volumes.iter())
                 .map(|own| (own.name.clone(), own.set_aside_nodes.clone()))
                 .collect(),

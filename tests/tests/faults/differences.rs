@@ -102,6 +102,7 @@ fn a_move_finds_the_difference_and_removes_no_peer() -> Result<()> {
         )?;
         fails_with(cluster, "volume move v --from a --to d", "ReplicasDiffer")?;
         fails_with(cluster, "volume replicas v --count 1", "ReplicasDiffer")?;
+        fails_with(cluster, "volume clone v copy", "ReplicasDiffer")?;
         let volume = cluster.volume(VOLUME)?;
         let replicas = volume["replicas"].as_array().context("no replicas")?;
         for node in ["a", "b", "c"] {
@@ -131,6 +132,9 @@ fn a_replica_that_is_offline_is_not_called_equal() -> Result<()> {
         cluster.engines[FORGED].kill()?;
         wait::until("the others are compared", TIMEOUT, || {
             fails_with(cluster, "volume verify v", "not compared on c")
-        })
+        })?;
+        let ran = cluster.run(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
+        ensure!(ran.text().contains("Not all replicas of volume 'v'"), "{}", ran.text());
+        Ok(())
     })
 }

@@ -403,6 +403,9 @@ pub struct Scrub {
     /// Volumes with a replica on this disk whose replicas differ.
     #[prost(message, repeated, tag = "11")]
     pub differing_volumes: ::prost::alloc::vec::Vec<DifferingVolume>,
+    /// Volumes with a replica on this disk of which the last pass could not compare all replicas.
+    #[prost(string, repeated, tag = "12")]
+    pub uncompared_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

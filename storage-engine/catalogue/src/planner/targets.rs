@@ -100,8 +100,8 @@ impl<'a> Targets<'a> {
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };
-        for group in catalogue.groups() {
-            // A move that stands still must not hold others up.
+        // A move that stands still must not hold others up.
+        for group in catalogue.groups().filter(|group| group.changes.set_aside.is_empty()) {
             for member in group.coming().filter(|member| seen.serves(member.disk)) {
                 targets.count_traffic(&group, member, member.disk);
             }
@@ -166,6 +166,9 @@ impl<'a> Targets<'a> {
         pool: Option<&str>,
         is_wanted: impl Fn(&Candidate<'a>) -> bool,
     ) -> Result<Vec<&Candidate<'a>>, String> {
+        if !group.changes.set_aside.is_empty() {
+            return Err("its replicas differ: see `cairn runbook ReplicasDiffer`".to_owned());
+        }
         let beside = self.beside(group, member);
         let mut found = self.layout.candidates(&beside);
         let source: Option<&VolumeRecord> = self

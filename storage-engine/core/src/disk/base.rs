@@ -132,11 +132,9 @@ pub(crate) fn step_of<'a>(maps: &'a dyn Maps, view: View<'a>, range: Range<u64>)
         .fold(range, |range, view| view.step_of(range))
 }
 
-/// A base, if this disk has it. A witness knows the snapshot, but has none of its blocks.
+/// A base, if this disk has it. A witness knows the snapshot, but has none of its blocks. A replica that is set aside has others.
 fn view_of(maps: &dyn Maps, base: Base) -> Option<View<'_>> {
-    maps.map(base.group)
-        .filter(|map| !map.is_witness())?
-        .snapshot(base.snapshot)
+    maps.source_map(base.group)?.snapshot(base.snapshot)
 }
 
 fn walk_at<'a>(

@@ -244,7 +244,7 @@ impl Group {
         }
         let is_early: bool = self.succession.campaigns_skipped < CAMPAIGNS_SKIPPED;
         let skips: bool = context.latency.are_writes_hung(context.now)
-            || (context.latency.is_stalled(context.now) && is_early)
+            || (is_early && (context.latency.is_stalled(context.now) || self.awaits_findings(context)))
             || self.reach.abstains(context.now)
             || (self.map.is_witness() && self.witnessing.skips_campaign(context.now));
         self.succession.campaigns_skipped = if skips && is_early {

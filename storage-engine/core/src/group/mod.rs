@@ -132,6 +132,10 @@ impl Maps for BTreeMap<GroupId, Group> {
     fn map(&self, group: GroupId) -> Option<&BlockMap> {
         self.get(&group).map(Group::map)
     }
+
+    fn source_map(&self, group: GroupId) -> Option<&BlockMap> {
+        self.get(&group).filter(|own| !own.serves_nobody()).map(Group::map)
+    }
 }
 
 /// What recovery found of a group.

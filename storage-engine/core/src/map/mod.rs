@@ -85,6 +85,9 @@ pub use self::volume::{BaseState, BlockMap};
 pub(crate) trait Maps {
     /// That of this group, if it is on the disk.
     fn map(&self, group: GroupId) -> Option<&BlockMap>;
+
+    /// The same, if clones may read from it.
+    fn source_map(&self, group: GroupId) -> Option<&BlockMap>;
 }
 
 /// A block address on the disk, in units of `BLOCK_SIZE` from its first byte.

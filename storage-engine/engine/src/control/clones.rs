@@ -102,6 +102,12 @@ pub(super) async fn plan(
         let reason = format!("volume '{}' is being deleted and cannot be cloned", volume.name);
         return Err(Status::failed_precondition(reason));
     }
+    if volume.difference().is_some() {
+        return Err(Status::failed_precondition(format!(
+            "the replicas of volume '{}' differ, so it cannot be cloned: see `cairn runbook ReplicasDiffer`",
+            volume.name
+        )));
+    }
     pools::check_same(catalogue, volume.group, &request.pool)?;
     let asked = AskedClone::new(catalogue, request, volume)?;
     if asked.size_bytes > 0 {

@@ -57,6 +57,7 @@ pub(super) async fn scrub(
         Some(scrub) => Ok(Response::new(api::Scrub {
             lost_volumes: lost_volumes(engine, disk).await,
             differing_volumes: differing_volumes(&engine.meta.view(), disk),
+            uncompared_volumes: verify::uncompared(engine, disk),
             ..scrub
         })),
         None => forward(engine, request, disk).await,
@@ -196,6 +197,7 @@ fn message(disk: DiskId, node: &str, path: String, status: &ScrubStatus) -> api:
         next_in_s: status.next_in.map(|next| next.as_secs()),
         lost_volumes: Vec::new(),
         differing_volumes: Vec::new(),
+        uncompared_volumes: Vec::new(),
     }
 }
 

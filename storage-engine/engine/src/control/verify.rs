@@ -186,25 +186,41 @@ pub(super) fn is_comparing(engine: &Engine, disk: DiskId) -> bool {
     running.disks.get(&disk).is_some_and(|task| !task.is_finished())
 }
 
+/// The names of the volumes of which the last scrub of a disk has not compared all replicas.
+pub(super) fn uncompared(engine: &Engine, disk: DiskId) -> Vec<String> {
+    let (view, running) = (engine.meta.view(), engine.comparisons.lock());
+    let regions = running
+        .uncompared
+        .iter()
+        .filter(|(region, _)| region.whole() == disk.whole());
+    let volumes = regions
+        .flat_map(|(_, groups)| groups)
+        .filter_map(|group| view.volumes.get(group));
+    volumes.map(|volume| volume.name.clone()).collect()
+}
+
 /// Compares the volumes on a disk one after the other, from the first.
 fn compare_disk(engine: &Arc<Engine>, disk: DiskId) {
     let view: Arc<Catalogue> = engine.meta.view();
     let volumes = view.replicas_on(disk).map(|(volume, _)| volume);
     let volumes = volumes.filter(|volume| !volume.deleting && volume.shape().data > 1);
-    let groups: Vec<GroupId> = match feature_gates::are_known(engine, &view, Feature::Comparison) {
-        true => volumes.map(|volume| volume.group).collect(),
-        false => Vec::new(),
-    };
+    let groups: Vec<GroupId> = volumes.map(|volume| volume.group).collect();
+    let is_possible: bool = feature_gates::are_known(engine, &view, Feature::Comparison);
     let own: Arc<Engine> = Arc::clone(engine);
     let task = spawn_boxed(async move {
+        let mut uncompared: Vec<GroupId> = Vec::new();
         for group in groups {
-            compare_for_scrub(&own, disk, group).await;
+            if !(is_possible && compare_for_scrub(&own, disk, group).await) {
+                uncompared.push(group);
+            }
         }
+        own.comparisons.lock().uncompared.insert(disk, uncompared);
     });
     (engine.comparisons.lock().disks.insert(disk, task)).inspect(|earlier| earlier.abort());
 }
 
-async fn compare_for_scrub(engine: &Arc<Engine>, disk: DiskId, group: GroupId) {
+/// Returns whether all replicas were compared.
+async fn compare_for_scrub(engine: &Arc<Engine>, disk: DiskId, group: GroupId) -> bool {
     let request = api::VerifyVolumeRequest {
         volume_id: group.get(),
         request_id: getrandom::u64().unwrap_or_default(),
@@ -222,7 +238,8 @@ async fn compare_for_scrub(engine: &Arc<Engine>, disk: DiskId, group: GroupId) {
         };
         attempts += 1;
         if attempts == SCRUB_ATTEMPTS {
-            return tracing::warn!(%group, problem, "the scrub cannot compare a volume's replicas");
+            tracing::warn!(%group, problem, "the scrub cannot compare a volume's replicas");
+            return false;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
@@ -231,4 +248,5 @@ async fn compare_for_scrub(engine: &Arc<Engine>, disk: DiskId, group: GroupId) {
         let is_known = |view: &Arc<Catalogue>| view.volumes.get(&group).is_none_or(|own| own.difference().is_some());
         let _ = tokio::time::timeout(WAIT, engine.meta.watch_view().wait_for(is_known)).await;
     }
+    found.replicas.iter().all(|replica| replica.version != 0)
 }

@@ -54,11 +54,11 @@ impl Task for CoreSettings {
             self.of_witnesses = (view.applied, of_witnesses(&view, engine.node()));
         }
         let mut commands: Vec<Command> = vec![
+            comparison(engine, &view),
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
             Command::KeepSpareSegments(!feature_gates::are_known(engine, &view, Feature::BurstPool)),
-            comparison(engine, &view),
         ];
         commands.extend_from_slice(&self.of_witnesses.1);
         if commands != self.commands {

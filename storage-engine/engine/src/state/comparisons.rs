@@ -23,6 +23,8 @@ pub(crate) struct Running {
     pub(crate) volumes: BTreeMap<(GroupId, u64), Outcome>,
     /// The task that goes through the volumes of a disk or region, for its scrub.
     pub(crate) disks: BTreeMap<DiskId, JoinHandle<()>>,
+    /// The volumes of which that task has not compared all replicas.
+    pub(crate) uncompared: BTreeMap<DiskId, Vec<GroupId>>,
     /// The disks whose present scrub was requested. It has compared their volumes from its beginning.
     pub(crate) requested: BTreeSet<DiskId>,
 }

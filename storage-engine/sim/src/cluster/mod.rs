@@ -290,7 +290,7 @@ impl Cluster {
             nodes.push(Node::new(config, setup.fresh_disk(number), clock));
         }
         let mut cluster = Self {
-            invariants: Invariants::new(setup.nodes),
+            invariants: Invariants::new(setup.nodes, setup.may_differ),
             setup,
             now: 0,
             rng,

@@ -57,22 +57,25 @@ pub(crate) struct Invariants {
     founders: BTreeMap<(GroupId, ReplicaId), ReplicaId>,
     branches: BTreeMap<(GroupId, ReplicaId), Branch>,
     salvages: usize,
+    /// A test makes replicas differ, so they share no history.
+    may_differ: bool,
 }
 
 impl Invariants {
-    pub(crate) fn new(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize, may_differ: bool) -> Self {
         Self {
             media: (0..nodes).map(|_| Media::default()).collect(),
             histories: BTreeMap::new(),
             founders: BTreeMap::new(),
             branches: BTreeMap::new(),
             salvages: 0,
+            may_differ,
         }
     }
 
     /// `None` for a replica whose creation has not been written yet, and which therefore has no part in any history.
     fn history(&mut self, group: GroupId, replica: ReplicaId) -> Option<&mut History> {
-        let founder: ReplicaId = *self.founders.get(&(group, replica))?;
+        let founder: ReplicaId = *self.founders.get(&(group, replica)).filter(|_| !self.may_differ)?;
         let branch: usize = self.branches.get(&(group, replica)).map_or(0, |branch| branch.number);
         Some(self.histories.entry((group, founder, branch)).or_default())
     }

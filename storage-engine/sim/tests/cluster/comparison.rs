@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::BlockOp;
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_api::units::Lba;
 use cairn_core::config::ComparisonMode;
 use cairn_core::event::{
-    Command, CommandReply, Comparison, ComparisonPace, DeviceId, Event, GroupSpec, Member, MemberChange, Salvage,
+    Base, Command, CommandReply, Comparison, ComparisonPace, DeviceId, Event, GroupSpec, Member, MemberChange, Salvage,
 };
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{PeerEntry, PeerMessage, RaftKind, RaftMessage};
-use cairn_sim::cluster::{Cluster, Setup, disk_id, node_id, read_bytes};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id, node_id, read_bytes};
 
 const VOLUME: GroupId = GroupId(2);
 /// More than one round takes.
@@ -268,4 +268,78 @@ fn no_member_is_removed_before_a_disk_knows_whether_to_compare() {
     };
     assert!(remove_under(ComparisonMode::Unknown).is_err());
     assert!(remove_under(ComparisonMode::Off).is_ok(), "an earlier release is asked");
+}
+
+#[test]
+fn a_follower_that_answers_heartbeats_but_applies_nothing_can_be_removed() {
+    let mut scene = Scene::new(8, 3);
+    scene.cluster.hang_disk(2, 600 * SECOND, true);
+    scene.write(0);
+    let is_removed = (0..15).any(|_| scene.change(MemberChange::Remove(ReplicaId(3))).is_ok());
+    assert!(is_removed && scene.set_aside().is_empty());
+}
+
+#[test]
+fn requests_that_keep_coming_do_not_starve_a_pass() {
+    let mut scene = Scene::new(9, 3);
+    let compare = Command::Compare(VOLUME, ComparisonPace::Full);
+    let mut asked = vec![scene.cluster.start_command(0, compare.clone())];
+    while !scene.cluster.nodes[0].command_replies.contains_key(&asked[0]) {
+        assert!(asked.len() < 60, "the first pass does not end");
+        scene.cluster.run(Duration::from_millis(2));
+        asked.push(scene.cluster.start_command(0, compare.clone()));
+    }
+    scene.cluster.run(A_WHILE);
+    let is_compared = |id| {
+        matches!(
+            scene.cluster.nodes[0].command_replies[id],
+            Ok(CommandReply::Compared(_))
+        )
+    };
+    assert!(asked.len() > 2 && asked.iter().all(is_compared));
+}
+
+#[test]
+fn a_replica_puts_off_its_campaign_until_it_knows_whether_it_is_set_aside() {
+    let mut scene = Scene::new(10, 3);
+    for node in [1, 2] {
+        let unknown = Command::SetComparison(ComparisonMode::Unknown, Vec::new());
+        scene.cluster.command(node, unknown).unwrap();
+    }
+    scene.cluster.crash(0);
+    scene.cluster.run(Duration::from_millis(2800));
+    assert_eq!(scene.cluster.leader(VOLUME), None);
+    scene.cluster.await_leader(VOLUME, Duration::from_secs(30));
+}
+
+#[test]
+fn a_clone_does_not_read_from_a_replica_that_is_set_aside() {
+    let mut scene = Scene::new(11, 3);
+    scene.diverge(&[2]);
+    let (group, snapshot) = (VOLUME, SnapshotId(1));
+    scene
+        .cluster
+        .command(0, Command::CreateSnapshot { group, snapshot })
+        .unwrap();
+    scene.compare();
+    scene.write(0);
+    scene.cluster.run(A_WHILE);
+    let mut read_clone_on = |node: usize| {
+        let spec = GroupSpec {
+            base: Some(Base {
+                group,
+                snapshot,
+                blocks: LEAVES * 512,
+            }),
+            ..scene.cluster.spec_on(GroupId(3 + node as u64), LEAVES * 512, &[node])
+        };
+        scene.cluster.create(&spec);
+        let (device, offset, length) = (scene.cluster.open(node, &spec), LEAF * LEAF_BYTES + 4096, 4096);
+        let reply = scene
+            .cluster
+            .call_within(node, device, BlockOp::Read { offset, length }, A_WHILE);
+        reply.map(read_bytes)
+    };
+    assert!(read_clone_on(1).unwrap() == vec![7; 4096]);
+    assert!(read_clone_on(2).is_none());
 }

@@ -1,6 +1,7 @@
 //! Limited and paused rebuilds, and what is said of their progress.
 
 use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_core::event::Difference;
 
 use super::{GIB, Scene};
 use crate::observation::{Observation, ReplicaReport};
@@ -82,5 +83,34 @@ fn only_an_optional_move_is_cancelled_for_slowing_writes() {
                 is_cancelled
             );
         }
+    }
+}
+
+#[test]
+fn volumes_whose_replicas_differ_hold_up_no_other_rebuild() {
+    for have_begun in [false, true] {
+        let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 3]);
+        scene.stored_bytes = GIB;
+        scene.made();
+        scene.lose(&[3]);
+        if have_begun {
+            scene.look(0);
+        }
+        let is_moving = |scene: &Scene, group: GroupId| scene.catalogue.moves().any(|(own, _)| own == group);
+        let mut groups: [GroupId; 3] = [2, 3, 4].map(GroupId);
+        groups.sort_by_key(|group| !is_moving(&scene, *group));
+        assert!(!is_moving(&scene, groups[2]), "it has to wait for its turn");
+        for group in [groups[0], groups[1]] {
+            let members = scene.catalogue.group(group).unwrap().members;
+            let (by, set_aside) = (members[0].replica, vec![members[1].replica]);
+            let difference = Difference {
+                generation: 0,
+                set_aside,
+            };
+            scene.run(Command::SetAside { group, by, difference });
+        }
+        scene.look(0);
+        assert!(is_moving(&scene, groups[2]));
+        assert_eq!(is_moving(&scene, groups[0]), have_begun);
     }
 }

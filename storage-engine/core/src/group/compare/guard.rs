@@ -3,14 +3,15 @@
 //! | step | it needs |
 //! |---|---|
 //! | a promotion | a pass of the last 30 election timeouts in which the learner was equal |
-//! | a removal | the same, unless the replica cannot be compared: an unreachable or lagging one must stay replaceable |
+//! | a removal | the same, unless the replica cannot be compared: an unreachable, lagging or stuck one must stay replaceable |
 //! | a transfer of leadership | a round in which the successor was equal, unless the leader can apply nothing |
 //!
 //! All followers that can be compared take part, so a difference of any of them stops the change.
 //!
 //! While a replica is set aside, no member is promoted or removed, and no state is offered to it or by it: each would destroy a
 //! version. It still follows and votes. It may also be elected, since its log may be the longest, but then serves nobody and hands over,
-//! as a witness does. So clients never change to another version.
+//! as a witness does. Its disk's clones do not read from it. So clients never change to another version. After a restart only the catalogue
+//! knows, so until the disk has been told, a replica puts off its campaign and serves no snapshot.
 //!
 //! Two leaders may each find the other different before they hear of it. The catalogue takes the first report. The finding of a replica
 //! that is set aside itself is void, so one version always remains to serve.
@@ -39,6 +40,14 @@ pub(super) struct Finding {
     /// The catalogue has all of it.
     pub(super) is_recorded: bool,
     next_report: Timestamp,
+}
+
+/// What a pass allows.
+pub(super) struct Cleared {
+    equal: Vec<ReplicaId>,
+    /// They seemed comparable, but did not answer. They may be removed.
+    given_up: Vec<ReplicaId>,
+    until: Timestamp,
 }
 
 /// A command that changes members.
@@ -76,6 +85,13 @@ impl Group {
     #[inline]
     pub(in crate::group) fn is_set_aside(&self, replica: ReplicaId) -> bool {
         self.comparing.finding.is_some() && self.set_aside().contains(&replica)
+    }
+
+    /// Whether this replica may be set aside without knowing it.
+    pub(in crate::group) fn awaits_findings(&self, context: &DiskContext) -> bool {
+        context.config.limits.comparison == ComparisonMode::Unknown
+            && !self.is_external()
+            && self.data_followers().next().is_some()
     }
 
     fn set_finding(&mut self, mut set_aside: Vec<ReplicaId>, by: Option<ReplicaId>, is_recorded: bool) {
@@ -233,7 +249,10 @@ impl Group {
     fn lacks_pass(&self, context: &DiskContext, change: &MemberChange) -> bool {
         let (members, replica) = (self.members.applied(), change.replica());
         let cleared = self.comparing.leading.as_ref().and_then(|own| own.cleared.as_ref());
-        let is_cleared: bool = cleared.is_some_and(|(equal, until)| context.now < *until && equal.contains(&replica));
+        let is_cleared: bool = cleared.filter(|own| context.now < own.until).is_some_and(|own| {
+            own.equal.contains(&replica)
+                || (matches!(change, MemberChange::Remove(_)) && own.given_up.contains(&replica))
+        });
         let needs_one: bool = match change {
             MemberChange::Promote(_) => !members.is_voter(replica) && !members.is_witness(replica),
             MemberChange::Remove(_) => replica == self.replica || self.is_comparable(context, replica),
@@ -287,7 +306,12 @@ impl Group {
     }
 
     /// A pass for a change of members has ended.
-    pub(super) fn clear_for_change(&mut self, context: &mut DiskContext, comparison: &Comparison) {
+    pub(super) fn clear_for_change(
+        &mut self,
+        context: &mut DiskContext,
+        comparison: &Comparison,
+        given_up: Vec<ReplicaId>,
+    ) {
         let Some(leading) = &mut self.comparing.leading else {
             return;
         };
@@ -299,7 +323,11 @@ impl Group {
         let until: Timestamp = context
             .now
             .after(context.config.timing.election_timeout() * CLEARED_TIMEOUTS);
-        leading.cleared = Some((equal.chain([self.replica]).collect(), until));
+        leading.cleared = Some(Cleared {
+            equal: equal.chain([self.replica]).collect(),
+            given_up,
+            until,
+        });
         if let Some(Deferred { id, request, .. }) = leading.deferred.take() {
             self.carry_out(context, id, request);
         }

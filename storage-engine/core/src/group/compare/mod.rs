@@ -62,8 +62,7 @@ struct Leading {
     /// The last index whose commit was announced for a round.
     announced: u64,
     pass: Option<pass::Pass>,
-    /// The followers that a pass has found equal, and until when members may change on its word.
-    cleared: Option<(Vec<ReplicaId>, Timestamp)>,
+    cleared: Option<guard::Cleared>,
     deferred: Option<guard::Deferred>,
     successor: Option<guard::Successor>,
 }
@@ -152,7 +151,11 @@ impl Group {
         let Some(leading) = &mut self.comparing.leading else {
             return;
         };
-        let waiting = leading.pass.take().into_iter().flat_map(|pass| pass.waiting);
+        let waiting = leading
+            .pass
+            .take()
+            .into_iter()
+            .flat_map(|pass| [pass.waiting, pass.queued].concat());
         for id in waiting.chain(leading.deferred.take().map(|own| own.id)) {
             context.end_command(id, Err(error.clone()));
         }

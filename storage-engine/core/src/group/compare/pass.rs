@@ -21,7 +21,8 @@ use crate::time::Timestamp;
 const RANGES_MAX: usize = 16;
 /// Commands that wait for one pass.
 const WAITING_MAX: usize = 64;
-/// A part is repeated so often for a follower that has not answered it, a tick apart, before the pass goes on without that.
+/// A part is repeated so often for a follower that is absent or has missed it, a tick apart, before the pass goes on without that.
+/// One that has let a whole round pass is not waited for again.
 const REPEATS_MAX: u32 = 40;
 /// In the background, a round is followed by a pause so many times as long.
 const PAUSE_RATIO: u32 = 9;
@@ -32,7 +33,11 @@ pub(super) struct Pass {
     /// Members may change on its word.
     pub(super) is_for_change: bool,
     pub(super) waiting: Vec<CommandId>,
+    /// Commands that came too late for this pass, and wait for the next.
+    pub(super) queued: Vec<CommandId>,
     pub(super) followers: Vec<ComparedReplica>,
+    /// The followers that it went on without.
+    pub(super) given_up: Vec<ReplicaId>,
     next_leaf: u64,
     resumes: Timestamp,
     repeats: u32,
@@ -104,7 +109,9 @@ impl Group {
             Some(CommandError::Refused(
                 "only volumes are compared, once all engines are upgraded".to_owned(),
             ))
-        } else if !self.compares(context) || pass.is_some_and(|pass| pass.waiting.len() >= WAITING_MAX) {
+        } else if !self.compares(context)
+            || pass.is_some_and(|pass| pass.waiting.len() + pass.queued.len() >= WAITING_MAX)
+        {
             Some(CommandError::Busy("the replicas cannot be compared now"))
         } else {
             None
@@ -112,12 +119,14 @@ impl Group {
         if let Some(error) = refusal {
             return context.end_command(id, Err(error));
         }
-        // What a pass has compared already is older than the request.
-        if pass.is_none() || pace == ComparisonPace::Full {
+        // What a pass has compared already is older than the request. An urgent pass is not begun again, or it might never end.
+        let is_queued: bool = pace == ComparisonPace::Full && pass.is_some_and(Pass::is_urgent);
+        if pass.is_none() || (pace == ComparisonPace::Full && !is_queued) {
             self.begin_pass(context, pace, false);
         }
         let pass: Option<&mut Pass> = self.comparing.leading.as_mut().and_then(|own| own.pass.as_mut());
         match pass {
+            Some(pass) if is_queued => pass.queued.push(id),
             Some(pass) => pass.waiting.push(id),
             None => context.end_command(id, Err(CommandError::Busy("the leader is new"))),
         }
@@ -141,8 +150,10 @@ impl Group {
         leading.pass = Some(Pass {
             pace,
             is_for_change: is_for_change || before.as_ref().is_some_and(|own| own.is_for_change),
-            waiting: before.map(|own| own.waiting).unwrap_or_default(),
+            waiting: before.map(|own| [own.waiting, own.queued].concat()).unwrap_or_default(),
+            queued: Vec::new(),
             followers,
+            given_up: Vec::new(),
             next_leaf: 0,
             resumes: context.now,
             repeats: 0,
@@ -157,11 +168,12 @@ impl Group {
             return;
         };
         let has_answered = |follower: &ComparedReplica| judged(round, follower.replica).is_some();
-        if !pass.followers.iter().all(has_answered) && pass.repeats < REPEATS_MAX {
+        if !pass.followers.iter().all(has_answered) && pass.repeats < REPEATS_MAX && !round.is_over(context) {
             pass.repeats += 1;
             return;
         }
-        pass.followers.retain(has_answered);
+        let silent = pass.followers.extract_if(.., |one| !has_answered(one));
+        pass.given_up.extend(silent.map(|one| one.replica));
         let next: Option<u64> = pass.add_part(round, own);
         (pass.next_leaf, pass.repeats) = (next.unwrap_or(0), 0);
         let is_urgent: bool = pass.is_urgent();
@@ -192,7 +204,17 @@ impl Group {
             context.end_command(id, Ok(CommandReply::Compared(comparison.clone())));
         }
         if pass.is_for_change {
-            self.clear_for_change(context, &comparison);
+            self.clear_for_change(context, &comparison, pass.given_up);
+        }
+        for id in pass.queued {
+            self.join_next_pass(context, id);
+        }
+    }
+
+    fn join_next_pass(&mut self, context: &mut DiskContext, id: CommandId) {
+        match self.comparing.leading.as_mut().and_then(|own| own.pass.as_mut()) {
+            Some(pass) => pass.waiting.push(id),
+            None => self.compare(context, id, ComparisonPace::Full),
         }
     }
 }

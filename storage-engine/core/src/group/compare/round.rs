@@ -39,6 +39,11 @@ pub(super) struct Round {
 }
 
 impl Round {
+    /// Whether its time is up.
+    pub(super) fn is_over(&self, context: &DiskContext) -> bool {
+        context.now.since(self.began) >= context.config.timing.election_timeout() * ROUND_TIMEOUTS_MAX
+    }
+
     fn awaited(&self) -> Vec<ReplicaId> {
         let awaited = self.answers.iter().filter(|(_, own)| matches!(own, Answer::Awaited));
         awaited.map(|(replica, _)| *replica).collect()
@@ -208,10 +213,7 @@ impl Group {
             }
             return;
         };
-        let (is_over, is_late): (bool, bool) = (
-            now.since(round.began) >= timeout * ROUND_TIMEOUTS_MAX,
-            now.since(round.asked_at) >= timeout,
-        );
+        let (is_over, is_late): (bool, bool) = (round.is_over(context), now.since(round.asked_at) >= timeout);
         for replica in round.awaited() {
             if is_over || !self.is_live(context, replica) {
                 self.leave_round(replica);
