@@ -46,7 +46,7 @@ pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom
         Ok(Some(user)) if user.is_root() || user == Uid::effective() => return configured,
         Ok(_) => {}
         Err(error) => {
-            WARNING.call_once(|| tracing::warn!(%error, "cannot identify a local client, so it needs a certificate"))
+            WARNING.call_once(|| tracing::warn!(%error, "cannot identify a local client, so it needs a certificate"));
         }
     }
     PlainFrom::Nobody
