@@ -68,7 +68,7 @@ fn require_ended(view: &ScrubView, asked: Instant) -> Result<(), CliError> {
 fn refuse_differences(all: &ScrubListView) -> Result<(), CliError> {
     let uncompared: BTreeSet<&String> = all.disks.iter().flat_map(|view| &view.uncompared_volumes).collect();
     for name in uncompared {
-        crate::output::remark(&format!(
+        remark(&format!(
             "Not all replicas of volume '{name}' were compared. `cairn volume verify {name}` says why."
         ));
     }

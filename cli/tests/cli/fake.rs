@@ -284,6 +284,14 @@ impl Control for Service {
         }))
     }
 
+    async fn verify_volume(&self, _: Request<VerifyVolumeRequest>) -> Answer<Verification> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn report_difference(&self, _: Request<ReportDifferenceRequest>) -> Answer<ReportDifferenceReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn scrub_disk(&self, request: Request<ScrubDiskRequest>) -> Answer<Scrub> {
         let mut state = self.enter()?;
         let request = request.into_inner();

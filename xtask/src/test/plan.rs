@@ -77,7 +77,7 @@ pub(super) const CHECKS: &[Check] = &[
     deterministic(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100", "--also", "27010601601"])),
     deterministic(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089,27010600121,27010600778"])),
     deterministic(Rest, Part::Sim, "simulation of witnesses", Simulator(&["--witness", "--seeds", "161", "--also", "243,260,265,295,378,500,1069,1188,1460,2020,2660,5268,7556,27020064,27020284,27021079,27050212,27051037,27051149,27051537,27052305,27052340,27053556,27063364,27063428"])),
-    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 307)),
+    deterministic(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 360)),
     deterministic(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     deterministic(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),
     deterministic(Rest, Part::Mutants, "those of the control plane, too", Simulator(&["--mutants", "--known", "--control-plane"])),

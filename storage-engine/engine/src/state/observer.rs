@@ -79,7 +79,7 @@ impl DiskReporter {
             Report::Recovered(summary) => self.tell(DiskEvent::Recovered(disk, summary)),
             Report::WantsTakeover(group, client) => self.tell(DiskEvent::WantsTakeover(disk, group, client)),
             Report::ReplicasDiffer { group, by, difference } => {
-                self.tell(DiskEvent::ReplicasDiffer(group, by, difference))
+                self.tell(DiskEvent::ReplicasDiffer(group, by, difference));
             }
             Report::DiskFailed(reason) => self.tell(DiskEvent::Failed(disk, reason)),
             Report::Apply { group, index, data } if group == GroupId::META => {

@@ -241,6 +241,7 @@ fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
     );
 
     // A person chooses the other version.
+    scene.cluster.crash(0);
     scene.cluster.is_salvaged = true;
     let change = MemberChange::Salvage(Salvage {
         survivor: scene.spec.members[1],
@@ -255,7 +256,7 @@ fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
     let read = scene
         .cluster
         .call_within(1, device, BlockOp::Read { offset, length }, Duration::from_secs(10));
-    assert_eq!(read_bytes(read.unwrap()), vec![0; 4096]);
+    assert!(read_bytes(read.unwrap()) == vec![0; 4096]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ mod guard;
 mod pass;
 mod round;
 
-use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
+use cairn_api::ids::{DiskId, LogIndex};
 use cairn_format::peer::{ComparisonMessage, ComparisonStep, RunningDigest};
 
 use super::Group;

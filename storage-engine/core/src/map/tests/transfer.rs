@@ -234,7 +234,7 @@ proptest! {
         replica.roll_back();
         replica.apply(&entries);
         let mut twin = Replica::after(&entries, is_clone);
-        prop_assert_eq!(super::all_leaf_digests(&replica.map), super::all_leaf_digests(&twin.map));
+        prop_assert_eq!(all_leaf_digests(&replica.map), all_leaf_digests(&twin.map));
         prop_assert_eq!(replica.settled(), twin.settled());
     }
 }
