@@ -17,6 +17,11 @@ groups:
         for: "0m"
         labels: {"severity":"critical"}
         annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook BlocksLost` says what to do.","summary":"A volume or its snapshots have lost blocks: they are corrupt, and no reachable replica has an intact copy."}
+      - alert: "CairnReplicasDiffer"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_replicas_set_aside > 0"
+        for: "0m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook ReplicasDiffer` says what to do.","summary":"The replicas of a volume have different content. Clients keep one version, which may be the wrong one."}
       - alert: "CairnWitnessFull"
         expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_witness_full == 1"
         for: "0m"
