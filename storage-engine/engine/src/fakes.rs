@@ -209,6 +209,7 @@ impl State {
             Command::ChangeMembers { group, change } => self.change_members(id, group, change),
             Command::SwapMember { group, promote, remove } => self.swap_member(id, group, promote, remove),
             Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
+            Command::SetComparison(..) | Command::SetNodesWithoutStandings(_) => DONE,
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
             Command::Repair(..) | Command::SetIscsiVolumes(_) | Command::KeepSpareSegments(_) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } | Command::SetJoinedReplicas(_) => DONE,

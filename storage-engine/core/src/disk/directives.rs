@@ -8,6 +8,7 @@ use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 pub(crate) struct Directives {
     /// The nodes in this core's zone.
     zone: BTreeSet<NodeId>,
+    without_standings: BTreeSet<NodeId>,
     iscsi_volumes: BTreeSet<GroupId>,
     alone_volumes: BTreeSet<GroupId>,
     joined_replicas: BTreeSet<ReplicaId>,
@@ -23,6 +24,14 @@ impl Directives {
 
     pub(crate) fn is_in_zone(&self, node: NodeId) -> bool {
         self.zone.contains(&node)
+    }
+
+    pub(crate) fn set_without_standings(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.without_standings.clone_from(nodes);
+    }
+
+    pub(crate) fn knows_standings(&self, node: NodeId) -> bool {
+        !self.without_standings.contains(&node)
     }
 
     pub(crate) fn set_iscsi_volumes(&mut self, groups: &BTreeSet<GroupId>) {

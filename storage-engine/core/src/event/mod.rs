@@ -279,6 +279,9 @@ pub enum Command {
     LimitRebuilds(RebuildLimit),
     /// The nodes in this core's zone, where its gateways want their volumes to be led. Replies at once, and holds until the core ends.
     SetZone(BTreeSet<NodeId>),
+    /// The nodes that cannot read when a request's connection was opened, such as one that was rolled back. Replies at once, and holds
+    /// until the core ends.
+    SetNodesWithoutStandings(BTreeSet<NodeId>),
     /// The volumes that are exported over iSCSI, whose writes wait only briefly on a full disk. Replies at once, and holds until the core
     /// ends.
     SetIscsiVolumes(BTreeSet<GroupId>),

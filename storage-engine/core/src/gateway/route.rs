@@ -126,7 +126,7 @@ impl Gateway {
             group: self.spec.group,
             request: self.request_last | flags,
             revision: self.revision,
-            opened,
+            opened: opened.filter(|_| context.directives.knows_standings(to.node)),
             op,
         };
         if disk == context.config.disk {

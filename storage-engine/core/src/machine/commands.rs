@@ -270,6 +270,10 @@ impl Running {
                 }
                 CommandReply::Done
             }
+            Command::SetNodesWithoutStandings(nodes) => {
+                self.context.directives.set_without_standings(nodes);
+                CommandReply::Done
+            }
             Command::SetZone(nodes) => {
                 self.context.directives.set_zone(nodes);
                 CommandReply::Done

@@ -53,8 +53,10 @@ impl Task for CoreSettings {
         if self.of_witnesses.0 != view.applied {
             self.of_witnesses = (view.applied, of_witnesses(&view, engine.node()));
         }
+        let without_standings = feature_gates::older_than(engine, &view, Feature::Standing);
         let mut commands: Vec<Command> = vec![
             comparison(engine, &view),
+            Command::SetNodesWithoutStandings(without_standings.map(|node| node.id).collect()),
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),

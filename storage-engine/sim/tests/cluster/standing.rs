@@ -9,7 +9,7 @@ use cairn_core::event::{
     Account, Admission, AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec, HistoryStep,
     Inquiry, MemberChange, Salvage, Since, Standing,
 };
-use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::cluster::{Cluster, Setup, node_id, read_bytes};
 
 const VOLUME: GroupId = GroupId(2);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -364,4 +364,19 @@ fn a_request_of_a_shared_volume_does_not_overtake_one_that_waits_for_its_history
     for (device, tag) in tags {
         assert_eq!(world.cluster.take_reply(node, device, tag), Some(Ok(BlockReply::Done)));
     }
+}
+
+#[test]
+fn a_leader_that_was_rolled_back_is_not_told_when_a_connection_was_opened() {
+    let mut world = World::new(90);
+    let leader = world.cluster.await_leader(VOLUME, TIMEOUT);
+    let node = (leader + 1) % 3;
+    let device = world.open(node, 5);
+    world.holds(node, device, 1);
+    world.record(leader, deleted_at(6));
+    let older = |nodes: &[usize]| Command::SetNodesWithoutStandings(nodes.iter().copied().map(node_id).collect());
+    world.cluster.command(node, older(&[leader])).unwrap();
+    world.holds(node, device, 1);
+    world.cluster.command(node, older(&[(leader + 2) % 3])).unwrap();
+    world.refuses(node, device, READ);
 }
