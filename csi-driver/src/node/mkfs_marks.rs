@@ -14,7 +14,7 @@ use std::path::Path;
 
 const MARK_BYTES: usize = 4096;
 /// Behind the superblocks and the areas that `mkfs` wipes. They do not depend on the size, which may change between two attempts.
-const OFFSETS_KIB: [u64; 4] = [956, 3_068, 14_332, 48_124];
+const OFFSETS_KIB: [u64; 5] = [956, 3_068, 7_164, 14_332, 48_124];
 
 /// A mark names its own offset, so that a file with the image of a marked volume is no mark.
 fn mark(offset: u64) -> Vec<u8> {
