@@ -6,9 +6,10 @@ use std::fs;
 use crate::step::Operation;
 
 /// They change nothing.
-const READING: &str = "volume list, volume explain, volume show, volume points, snapshot list, snapshot show, snapshot diff, bin list, \
-    backup target list, backup list, backup show, copy status, cluster rebuilds, cluster status, node list, disk list, disk devices, \
-    disk pools, what-if, status, runbook, alerts, audit, report, tenant list, usage, context list, key status, preflight, completions";
+const READING: &str = "volume list, volume explain, volume show, volume points, volume verify, snapshot list, snapshot show, \
+    snapshot diff, bin list, backup target list, backup list, backup show, copy status, cluster rebuilds, cluster status, node list, \
+    disk list, disk devices, disk pools, what-if, status, runbook, alerts, audit, report, tenant list, usage, context list, \
+    key status, preflight, completions";
 /// They change nodes, disks, targets or credentials. The suites `faults` and `backups` have them.
 const NOT_OF_VOLUMES: &str = "backup target add-key, cluster init, cluster add, cluster remove, cluster salvage, disk format, disk add, \
     disk replace, disk remove, disk move, disk clear, login, context use, authority create, authority issue, authority token";
