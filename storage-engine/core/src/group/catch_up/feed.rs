@@ -41,7 +41,7 @@ impl Group {
     }
 
     /// Whether an administrator keeps this replica from being rebuilt.
-    pub(super) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+    pub(in crate::group) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         context.directives.are_rebuilds_paused()
             && !self.is_external()
             && self.urgency(context, replica) != Urgency::Needed

@@ -29,8 +29,13 @@ impl Comparing {
     /// An entry is applied. Its header has the checksums of its payload.
     #[inline]
     pub(in crate::group) fn add_entry(&mut self, index: u64, term: u64, header: &Bytes) {
-        let hash: u64 = mix(index ^ term.rotate_left(48) ^ u64::from(crc32c::crc32c(header)) << 24);
-        self.running.sum = self.running.sum.wrapping_add(hash);
+        // Each step is a bijection, so no change of a single word goes unnoticed. A CRC costs four times as much on so few bytes.
+        let step = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let (words, rest): (&[[u8; 8]], &[u8]) = header.as_chunks();
+        let last: u64 = rest.iter().fold(1, |word: u64, byte: &u8| word << 8 | u64::from(*byte));
+        let words = words.iter().map(|word| u64::from_le_bytes(*word));
+        let hash: u64 = step(words.fold(step(index, term), step), last);
+        self.running.sum = self.running.sum.wrapping_add(mix(hash));
     }
 
     /// Continues the leader's running digest from the index of its last question, if this replica has answered that with another one.

@@ -87,6 +87,14 @@ impl Group {
             && !self.members.applied().is_witness(replica)
             && self.is_live(context, replica)
             && self.is_close(replica)
+            && !self.waits_for_rebuilds(context, replica)
+    }
+
+    /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
+    fn waits_for_rebuilds(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        self.is_paused(context, replica)
+            && !self.members.applied().is_voter(replica)
+            && self.matched(replica) < self.node.raft.raft_log.committed
     }
 
     pub(super) fn comparable_followers(&self, context: &DiskContext) -> Vec<ReplicaId> {
