@@ -124,12 +124,13 @@ fn a_copy_fails_over_between_the_releases_and_the_new_side_keeps_its_settings() 
     })
 }
 
+/// The volume's own disk is another matter: it has a record of the round, which the previous release cannot read.
 #[test]
-fn a_round_that_changes_several_settings_does_not_end_the_standbys_rollback() -> Result<()> {
+fn a_round_that_changes_several_settings_leaves_a_catalogue_that_the_previous_release_reads() -> Result<()> {
     with_cluster(Release::New, |primary| {
         with_cluster(Release::New, |standby| {
             share_vault([primary, standby])?;
-            cairn(primary, "volume create v --size 1Mi")?;
+            cairn(primary, "volume create v --size 1Mi --replicas 1")?;
             cairn(primary, "copy create vault/shop v")?;
             for site in [&*primary, &*standby] {
                 cairn(site, "copy run vault/shop --once")?;
@@ -143,7 +144,12 @@ fn a_round_that_changes_several_settings_does_not_end_the_standbys_rollback() ->
             let round: Tool = s3::as_user(standby.cairn(), standby.dir())
                 .args("--timeout 100s copy run vault/shop --once".split(' '))
                 .timeout(TIMEOUT);
-            install(standby, 2, Release::Old, || round.ok().map(drop))?;
+            let without_replica: usize = if standby.volume("v")?["replicas"][0]["node"] == "c" {
+                1
+            } else {
+                2
+            };
+            install(standby, without_replica, Release::Old, || round.ok().map(drop))?;
             // It creates this replica only after it has applied them.
             cairn(standby, "volume create later --size 1Mi")?;
             await_healthy(standby)?;
