@@ -35,8 +35,9 @@ fn each_version_is_exported_and_one_is_kept() -> Result<()> {
         site.machine.wait_until_healthy()?;
         page.run_through("volume verify", &site.machine)?;
         wait::until("the last replica has the snapshot", TIMEOUT, || {
-            site.machine
-                .run("cairn volume show data -o json | jq -e '[.replicas[].snapshots] == [1, 1, 1]'")
+            site.machine.run(
+                "cairn volume show data -o json | jq -e '.snapshots == 1 and ([.replicas[].applied] | min == max)'",
+            )
         })?;
         site.stop_node(2);
         page.run_through("cmp ", &site.machine)?;
