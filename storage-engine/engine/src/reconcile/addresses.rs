@@ -258,7 +258,9 @@ impl PeerBook {
     /// Begins to ask engines where they listen, if that is due: all while the meta group has no leader, else those with overrides.
     fn search(&mut self, engine: &Arc<Engine>) -> Option<JoinHandle<Vec<NodeInfo>>> {
         let (engine, now): (Arc<Engine>, Instant) = (Arc::clone(engine), Instant::now());
-        let search: Option<JoinHandle<Vec<NodeInfo>>> = if engine.meta.has_leader() {
+        // A member that has moved may hear a leader that has moved too. It cannot answer, so it never gets the entry that says where.
+        let may_be_cut_off: bool = engine.meta.is_member() && !is_registered(&engine);
+        let search: Option<JoinHandle<Vec<NodeInfo>>> = if engine.meta.has_leader() && !may_be_cut_off {
             self.leaderless_since = None;
             let addresses: Vec<String> = self.overdue(&engine.meta.view(), now);
             (!addresses.is_empty()).then(|| spawn_boxed(ask(engine, addresses)))
