@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use cairn_release::image::{self, Profile};
 use cairn_support::progress;
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::cluster::Cluster;
 use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
@@ -17,9 +17,10 @@ use crate::scenarios::report::Report;
 use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
-    Hardware, NODES, alerts, backups, begin, claims, cloudnative_pg, directories, drains, end, faults, getting_started,
-    image_of, installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin, pool_upgrades, real_node,
-    removal, requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep, velero, watch,
+    Hardware, NODES, alerts, backups, begin, claims, cloudnative_pg, defaults, directories, drains, end, faults,
+    getting_started, image_of, installation, keys, lost_blocks, migration, mistakes, nodes, outage, plugin,
+    pool_upgrades, real_node, removal, requests, salvage, shared, shared_filesystem, snapshots, teams, undo, upkeep,
+    velero, watch,
 };
 use crate::soak;
 
@@ -77,6 +78,9 @@ pub(crate) struct Options {
     /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
     #[arg(long, group = "only", conflicts_with = "short")]
     teams_only: bool,
+    /// Only what must not happen under default settings: these groups of scenarios, or all. No other run has them.
+    #[arg(long, value_name = "GROUP", num_args = 0.., group = "only", conflicts_with = "short")]
+    defaults_only: Option<Vec<defaults::Group>>,
     /// Only count the requests to the API server, with 10 and with 1,000 nodes.
     #[arg(long, group = "only", conflicts_with = "short")]
     scale_only: bool,
@@ -120,6 +124,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(3, |cluster, _, _| shared::prove(cluster))]
     } else if options.teams_only {
         vec![(teams::NODES, |cluster, _, _| teams::prove(cluster))]
+    } else if let Some(groups) = &options.defaults_only {
+        parts_of_defaults(groups)
     } else if options.scale_only {
         vec![(scale::NODES, |cluster, _, _| scale::prove(cluster))]
     } else if options.lost_only {
@@ -151,6 +157,20 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
     } else {
         [&pools[..], &[(NODES, prove)]].concat()
     }
+}
+
+fn parts_of_defaults(named: &[defaults::Group]) -> Vec<(u8, Part)> {
+    let part = |group: &defaults::Group| -> Part {
+        match group {
+            defaults::Group::Protection => |cluster, _, _| defaults::protection::prove(cluster),
+            defaults::Group::Exposure => |cluster, _, _| defaults::exposure::prove(cluster),
+            defaults::Group::Nodes => |cluster, _, _| defaults::nodes::prove(cluster),
+        }
+    };
+    let all = defaults::Group::value_variants().iter();
+    all.filter(|group| named.is_empty() || named.contains(group))
+        .map(|group| (defaults::NODES, part(group)))
+        .collect()
 }
 
 /// Runs everything on clusters of its own in `dir`, one after the other.

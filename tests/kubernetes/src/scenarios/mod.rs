@@ -8,6 +8,7 @@ mod changed_blocks;
 pub(crate) mod claims;
 pub(crate) mod cloudnative_pg;
 pub(crate) mod copies;
+pub(crate) mod defaults;
 pub(crate) mod directories;
 pub(crate) mod drains;
 pub(crate) mod examples;

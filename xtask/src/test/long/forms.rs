@@ -35,6 +35,7 @@ pub(in crate::test) const FORMS: &[Check] = &[
     kube("kube-upgrade", &["kube", "--scratch", "year", "--months", "0", "--since", previous::COMMIT]),
     kube("kube-undo", &["kube", "--scratch", "test", "--undo-only"]),
     kube("kube-teams", &["kube", "--scratch", "test", "--teams-only"]),
+    kube("kube-defaults", &["kube", "--scratch", "test", "--defaults-only"]),
     kube("kube-shared", &["kube", "--scratch", "test", "--shared-only"]),
     kube("kube-salvage", &["kube", "--scratch", "test", "--salvage-only"]),
     kube("kube-examples", &["kube", "--scratch", "examples"]),
