@@ -80,6 +80,7 @@ async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result
         volumes: args.volumes.clone(),
         name: args.name.clone(),
         freeze: freeze(args).into(),
+        actor: control::Actor::Unspecified.into(),
     };
     let count = args.volumes.len();
     let what = format!("cannot create group snapshot '{}' of {count} volumes", args.name);

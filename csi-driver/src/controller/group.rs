@@ -93,6 +93,7 @@ impl ControllerService {
             volumes: volumes.into_iter().cloned().collect(),
             name: id.clone(),
             freeze: freeze.into(),
+            actor: api::Actor::Unspecified.into(),
         };
         let made = self
             .engines

@@ -117,6 +117,7 @@ impl Cluster {
             volumes: volumes.to_vec(),
             name: name.to_owned(),
             freeze: freeze.into(),
+            actor: api::Actor::Cairn.into(),
         };
         Ok(self
             .call(&doing, async |client| {

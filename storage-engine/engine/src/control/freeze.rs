@@ -93,7 +93,9 @@ pub(super) async fn group_snapshot(
     request: &api::CreateSnapshotsTogetherRequest,
 ) -> Result<api::ListSnapshotsReply, Status> {
     let _turn = engine.snapshot_attempts.take_turn().await;
-    admit_snapshots(engine, &request.volumes, &request.name).await?;
+    if request.actor() != api::Actor::Cairn {
+        admit_snapshots(engine, &request.volumes, &request.name).await?;
+    }
     let take = async { Ok(group_snapshots::create(engine, request).await?.snapshots) };
     Ok(api::ListSnapshotsReply {
         snapshots: around(engine, &request.volumes, &request.name, request.freeze(), take).await?,

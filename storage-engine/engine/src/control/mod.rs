@@ -16,7 +16,6 @@ mod directory;
 mod disk_removal;
 mod drains;
 pub mod encryption;
-mod exempt;
 mod freeze;
 mod health;
 mod hung;
@@ -65,6 +64,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
 use crate::peers::changed;
+use crate::peers::exempt;
 use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report, route, survey, traffic};
 use crate::reconcile::{init, join, openings, repairs, write_barrier};
 use crate::state::Engine;

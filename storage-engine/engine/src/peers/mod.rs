@@ -22,6 +22,7 @@ pub(crate) mod catalogue_watch;
 pub(crate) mod changed;
 pub mod convert;
 pub(crate) mod data_probe;
+pub(crate) mod exempt;
 pub(crate) mod fates;
 pub(crate) mod feature_gates;
 pub(crate) mod gather;

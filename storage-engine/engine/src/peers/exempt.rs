@@ -4,12 +4,12 @@ use cairn_api::control::Actor;
 use cairn_api::features::Feature;
 use cairn_catalogue::{Command, Outcome, Refusal};
 
+use super::feature_gates;
 use crate::meta::group::MetaError;
-use crate::peers::feature_gates;
 use crate::state::Engine;
 
 /// The exemption enters the log only when it is needed, because earlier releases cannot read it.
-pub(super) async fn execute(engine: &Engine, command: &Command, actor: Actor) -> Result<Outcome, MetaError> {
+pub(crate) async fn execute(engine: &Engine, command: &Command, actor: Actor) -> Result<Outcome, MetaError> {
     match engine.meta.execute(command).await {
         Err(MetaError::Refused(Refusal::Quota(_)))
             if actor == Actor::Cairn && feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec) =>
