@@ -7,6 +7,7 @@ use cairn_cli::error::{CliError, exit_code, report};
 use cairn_cli::plugin;
 
 fn main() -> ExitCode {
+    cairn_tls::private::forbid_core_dumps();
     #[cfg(target_os = "linux")]
     if cfg!(target_feature = "crt-static") {
         cairn_reactor::libc_state::use_builtin_resolver();

@@ -91,6 +91,7 @@ fn outlive_hangups() {
 }
 
 fn main() -> ExitCode {
+    cairn_tls::private::forbid_core_dumps();
     outlive_hangups();
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
@@ -179,6 +180,8 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     }
     let engines = Engines::new(&settings.engines, TIMEOUT);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
+    // The sockets in it take any call, and inline and shared volumes are mounted below it.
+    cairn_tls::private::directory(&dir).with_context(|| format!("cannot restrict {}", dir.display()))?;
     let devices = |dir: &Path, client: &str| {
         Devices::new(
             dir.join("volumes"),

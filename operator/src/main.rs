@@ -109,6 +109,7 @@ enum Command {
 }
 
 fn main() -> anyhow::Result<()> {
+    cairn_tls::private::forbid_core_dumps();
     let filter = tracing_subscriber::EnvFilter::try_from_default_env();
     tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| "info".into()))

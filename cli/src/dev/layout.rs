@@ -143,6 +143,9 @@ impl Layout {
     pub(super) fn write(&mut self) -> Result<(), CliError> {
         for engine in &self.engines {
             fs::create_dir_all(&engine.data_dir).map_err(|error| cannot("be made", &engine.data_dir, &error))?;
+            // The engine's log is beside its configuration.
+            let own: &Path = engine.config.parent().unwrap_or(&engine.data_dir);
+            cairn_tls::private::directory(own).map_err(|error| cannot("be restricted", own, &error))?;
         }
         for file in self.unwritten.drain(..) {
             fs::write(&file.path, &file.text).map_err(|error| cannot("be written", &file.path, &error))?;

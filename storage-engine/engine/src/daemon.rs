@@ -11,7 +11,7 @@ use cairn_api::client::ClientId;
 use cairn_api::control::control_server::ControlServer;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::Command as CoreCommand;
-use cairn_tls::{Credentials, CredentialsError};
+use cairn_tls::{Credentials, CredentialsError, private};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
@@ -206,6 +206,7 @@ pub async fn run(
     stop: impl Future<Output = &'static str>,
 ) -> Result<(), DaemonError> {
     let _lock = identity::lock(&config.data_dir)?;
+    restrict_files(&config);
     limits::raise_descriptors(&mut config);
     // Not every node is in the storage network, and a wrong prefix must stop no engine.
     let portal: Option<IpAddr> = config.portal_address().unwrap_or_else(|error| {
@@ -255,6 +256,17 @@ pub async fn run(
         let _ = std::fs::remove_file(path);
     }
     result
+}
+
+/// The catalogue has CHAP secrets and tenants' names. Its directory is the engine's own even where `data_dir` is another user's.
+fn restrict_files(config: &Config) {
+    for path in [config.data_dir.clone(), Engine::database_path(config)] {
+        let restricted =
+            std::fs::File::open(&path).and_then(|file| private::restrict(&file, private::GROUP_AND_OTHERS));
+        if let Some(error) = restricted.err().filter(|_| path.exists()) {
+            tracing::warn!(path = %path.display(), %error, "cannot close a directory to other users");
+        }
+    }
 }
 
 type Events = mpsc::UnboundedReceiver<DiskEvent>;

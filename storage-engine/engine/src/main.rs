@@ -11,6 +11,7 @@ use cairn_engine::config::{COMMENTED_DEFAULT, Config, address_in};
 use cairn_engine::disks::real::Reactors;
 use cairn_engine::{certificate, check, daemon, export, logs, relay};
 use clap::{CommandFactory as _, Parser as _};
+use nix::sys::stat::{Mode, umask};
 
 /// The configuration or the command line is wrong.
 const EXIT_USAGE: u8 = 2;
@@ -20,6 +21,9 @@ const EXIT_USAGE: u8 = 2;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    cairn_tls::private::forbid_core_dumps();
+    // Whatever an engine creates is its own, unless it says otherwise.
+    umask(Mode::S_IRWXG | Mode::S_IRWXO);
     let args = Args::parse();
     // The allocator does without huge pages, and has switched them off for the whole process. The disks' buffers want them, but work without.
     let _ = nix::sys::prctl::set_thp_disable(false);

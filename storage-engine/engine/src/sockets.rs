@@ -20,10 +20,19 @@ pub(crate) fn bind(path: &Path) -> Result<UnixListener, String> {
             Err(error) => return Err(format!("cannot tell whether another process listens on it: {error}")),
         }
     } else if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(|error| format!("cannot make its directory: {error}"))?;
+        create_directory(parent).map_err(|error| format!("cannot make its directory: {error}"))?;
     }
     let listener = UnixListener::bind(path).map_err(|error| error.to_string())?;
     // The group may be given to clients that do not run as root; others stay out.
     fs::set_permissions(path, fs::Permissions::from_mode(0o660)).map_err(|error| error.to_string())?;
     Ok(listener)
+}
+
+/// The socket's own mode decides who connects, so everybody may pass through the directories that are created for it.
+fn create_directory(directory: &Path) -> std::io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(directory)?;
+    let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
+    missing.into_iter().try_for_each(open)
 }

@@ -17,7 +17,7 @@ use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock, segment_size_
 
 pub use self::growth::{SPARE_BYTES, prepare_growth};
 use crate::aligned::AlignedBuffer;
-use crate::disk_lock::open_exclusively;
+use crate::disk_lock::{open_exclusively, restrict};
 use crate::error::DiskError;
 use crate::{backing, extents, recognise, regions};
 
@@ -53,6 +53,7 @@ pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
     check_alignment(path, &file)?;
     let size_bytes = size_of(path, &file)?;
     let superblock = read_superblock(path, &file, size_bytes)?;
+    restrict(path, &file);
     let disk = Disk {
         file,
         path: path.to_owned(),
@@ -201,6 +202,7 @@ fn format_locked(
         (whole, whole)
     };
     let ranges = [0..first_end, last_start..whole];
+    restrict(path, &file);
     if !is_only_reserved {
         write_zeros(path, &file, &ranges, progress)?;
     }

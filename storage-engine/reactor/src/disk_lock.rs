@@ -5,6 +5,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairn_tls::private;
+
 use crate::disk;
 use crate::error::DiskError;
 
@@ -39,9 +41,22 @@ pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskEr
     }
 }
 
+/// Closes a disk file to everybody but its owner. Devices are left to udev, which would undo it.
+pub(crate) fn restrict(path: &Path, file: &File) {
+    if file.metadata().is_ok_and(|metadata| metadata.is_file())
+        && let Err(error) = private::restrict(file, private::GROUP_AND_OTHERS)
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot close a disk file to other users");
+    }
+}
+
 /// Whether nobody has the disk any more but the kernel. Nothing else than an engine takes a disk that is formatted for one.
 fn is_leftover(path: &Path, holder: Option<u32>) -> bool {
-    let is_running = |pid: u32| std::fs::read_link(format!("/proc/{pid}/exe")).is_ok();
+    // The link of a process that writes no core dumps is closed even to its own user.
+    let is_running = |pid: u32| match std::fs::read_link(format!("/proc/{pid}/exe")) {
+        Ok(_) => true,
+        Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
+    };
     !holder.is_some_and(is_running) && disk::inspect(path).is_ok()
 }
 

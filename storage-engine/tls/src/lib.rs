@@ -19,6 +19,7 @@ mod enrol;
 #[cfg(feature = "connections")]
 mod identity;
 pub mod pem;
+pub mod private;
 #[cfg(feature = "connections")]
 mod rejection;
 #[cfg(feature = "connections")]
