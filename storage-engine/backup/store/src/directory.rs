@@ -1,13 +1,17 @@
 //! A directory, local or on NFS. An object is written under a temporary name, flushed, and linked to its key, which fails if that exists.
+//!
+//! Its files and folders are for their owner, and also for their group if that may write to the directory itself.
 
 use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use cairn_backup_core::format::{HEADER, Id};
 use cairn_backup_core::store::{OBJECT_BYTES_MAX, Object, Span};
 use cairn_backup_core::{Error, Pending, Result, Store};
+use cairn_tls::private;
 use tokio::runtime::Handle;
 
 use crate::task::{now_unix_s, random, spawn, unix_s};
@@ -43,6 +47,8 @@ const RESERVE_BYTES: usize = 1 << 20;
 pub struct Directory {
     root: PathBuf,
     runtime: Handle,
+    /// The first write restricts what is there already. A reader changes nothing.
+    has_written: AtomicBool,
 }
 
 impl Directory {
@@ -63,7 +69,11 @@ impl Directory {
             // Who may not write leaves it to the next one.
             let _ = fs::remove_file(entry.path());
         }
-        Self { root, runtime }
+        Self {
+            root,
+            runtime,
+            has_written: AtomicBool::new(false),
+        }
     }
 
     fn run<T: Send + 'static>(
@@ -100,9 +110,15 @@ impl Store for Directory {
         }
         let (is_pack, is_header): (bool, bool) = (key.starts_with("packs/"), key == HEADER);
         let may_free: bool = is_below(key, &["generations/", "backups/", "receipts/", "deleted/"]);
+        let is_first: bool = !self.has_written.swap(true, Ordering::Relaxed);
         self.run(key, move |root, path| {
             for folder in FOLDERS.iter().filter(|_| is_header) {
-                made(fs::create_dir(root.join(folder)))?;
+                make_folder(root, &root.join(folder))?;
+            }
+            if is_first {
+                for name in FOLDERS.into_iter().chain([INCOMING, HEADER, "copies"]) {
+                    restrict(root, &root.join(name));
+                }
             }
             let reserve: PathBuf = root.join(RESERVE);
             if is_pack && !reserve.exists() {
@@ -205,6 +221,7 @@ fn create_once(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
 fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
     make_parents(root, temporary)?;
     let mut file = File::create_new(temporary)?;
+    restrict(root, temporary);
     file.write_all(content)?;
     file.sync_all()?;
     make_parents(root, path)?;
@@ -219,11 +236,30 @@ fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) ->
 
 fn make_parents(root: &Path, path: &Path) -> io::Result<()> {
     match path.parent().filter(|folder| *folder != root) {
-        Some(folder) => make_parents(root, folder)
-            .and_then(|()| made(fs::create_dir(folder)))
-            .map(|_| ()),
+        Some(folder) => make_parents(root, folder).and_then(|()| make_folder(root, folder)),
         None => Ok(()),
     }
+}
+
+fn make_folder(root: &Path, folder: &Path) -> io::Result<()> {
+    if made(fs::create_dir(folder))? {
+        restrict(root, folder);
+    }
+    Ok(())
+}
+
+fn restrict(root: &Path, path: &Path) {
+    #[cfg(unix)]
+    let is_shared: bool = fs::metadata(root).is_ok_and(|own| std::os::unix::fs::MetadataExt::mode(&own) & 0o020 != 0);
+    #[cfg(not(unix))]
+    let is_shared: bool = root.is_dir();
+    let closed: u32 = if is_shared {
+        private::OTHERS
+    } else {
+        private::GROUP_AND_OTHERS
+    };
+    // Some file servers have no modes, and a folder may be missing or another member's.
+    let _ = File::open(path).and_then(|file| private::restrict(&file, closed));
 }
 
 fn flush(folder: &Path) -> io::Result<()> {
