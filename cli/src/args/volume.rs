@@ -376,7 +376,7 @@ pub struct ExportArgs {
     /// An initiator that may log in; repeat it for each one [default: all]
     #[arg(long, value_name = "IQN", requires = "iscsi")]
     pub initiator: Vec<String>,
-    /// A TOML file with `user` and `secret`, and for mutual CHAP `mutual_user` and `mutual_secret`; without CHAP, only loopback addresses can log in
+    /// A TOML file with `user` and `secret`, and for mutual CHAP `mutual_user` and `mutual_secret`; without CHAP, only root and the engine's user can log in, over loopback
     #[arg(long, value_name = "FILE", requires = "iscsi")]
     pub chap_file: Option<std::path::PathBuf>,
     /// Offer a path through several engines, with ALUA, instead of redirecting logins to one

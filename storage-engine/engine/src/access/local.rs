@@ -52,6 +52,11 @@ pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom
     PlainFrom::Nobody
 }
 
+/// Whether root or the engine's own user is at the other end of `stream`.
+pub(crate) fn is_own_user(stream: &TcpStream) -> bool {
+    plain_from(PlainFrom::ThisMachine, stream) == PlainFrom::ThisMachine
+}
+
 /// The user whose open socket of this machine is connected from `from` to `to`.
 fn owner(from: SocketAddr, to: SocketAddr) -> io::Result<Option<Uid>> {
     // The kernel answers before `send` returns, so nothing waits.

@@ -20,7 +20,7 @@ use tonic::transport::server::UdsConnectInfo;
 
 pub(crate) use gate::Gate;
 pub(crate) use links::links_to;
-pub(crate) use local::plain_from;
+pub(crate) use local::{is_own_user, plain_from};
 
 /// Who asks.
 #[derive(Clone, Debug)]

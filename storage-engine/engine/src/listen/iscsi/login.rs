@@ -76,8 +76,9 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
 }
 
 async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Login) -> Result<Admission, Failure> {
+    let is_loopback: bool = stream.peer_addr()?.ip().to_canonical().is_loopback();
     let is_trusted: bool =
-        stream.peer_addr()?.ip().to_canonical().is_loopback() || engine.config.unprotected.contains(&Listener::Iscsi);
+        is_loopback && crate::access::is_own_user(stream) || engine.config.unprotected.contains(&Listener::Iscsi);
     let mut reader: Reader = Reader::new(Digests::default(), SEGMENT_BYTES_MAX);
     let (mut next, mut exports): (Next, Vec<Export>) = (Next::Receive, Vec::new());
     loop {
@@ -135,7 +136,7 @@ async fn permitted(engine: &Arc<Engine>, login: &Established, is_trusted: bool) 
     for (volume, export) in exported(&catalogue, target) {
         let reason: &str = match (export.admits(initiator), export.chap.is_some() || is_trusted) {
             (false, _) => "the export does not name it",
-            (_, false) => "the export has no CHAP secret, so only loopback addresses may",
+            (_, false) => "the export has no CHAP secret, so only root and the engine's user may, over loopback",
             _ => {
                 exports.push(export.clone());
                 continue;
