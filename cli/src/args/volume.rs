@@ -256,6 +256,9 @@ pub struct CloneArgs {
     /// Its settings.
     #[command(flatten)]
     pub settings: SettingFlags<CloneVolume>,
+    /// Clone a standby that has no complete round, although it may hold half of one
+    #[arg(long)]
+    pub force: bool,
     /// Return as soon as the cluster has accepted the clone
     #[arg(long)]
     pub no_wait: bool,

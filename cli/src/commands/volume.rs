@@ -47,9 +47,18 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
     let request = control::CreateVolumeRequest {
         source_volume: source_volume.to_owned(),
         source_snapshot: source_snapshot.unwrap_or_default().to_owned(),
+        force: args.force,
         ..named.creation(&args.name, &VolumeSpec::default())
     };
-    let mut volume = request_volume(context, &request).await?;
+    let mut volume = request_volume(context, &request)
+        .await
+        .map_err(|error| match error.reason {
+            Some(Reason::NeedsForce) => CliError {
+                kind: Kind::Refused,
+                ..error
+            },
+            _ => error,
+        })?;
     if !args.no_wait {
         volume = wait_until_ready(context, volume).await?;
     }

@@ -102,7 +102,7 @@ fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
 }
 
 #[test]
-fn a_standby_gets_no_snapshot_before_its_first_round() -> Result<()> {
+fn a_standby_gets_no_snapshot_and_only_a_forced_clone_before_its_first_round() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         noisy(west.cluster, "wal", MIB)?;
         east.round()?;
@@ -110,7 +110,14 @@ fn a_standby_gets_no_snapshot_before_its_first_round() -> Result<()> {
         wait::until("the snapshot is refused", TIMEOUT, || {
             let words = "--timeout 2s snapshot create data --name zeros".split(' ');
             refused(west.cluster.cairn().args(words), 5, &["without a complete round"])
-        })
+        })?;
+        refused(
+            cairn(west.cluster, "volume clone data drill"),
+            6,
+            &["half of one", "--force"],
+        )?;
+        ensure!(west.cluster.volume("drill").is_err());
+        typed(west.cluster, "volume clone data drill --force").map(drop)
     })
 }
 

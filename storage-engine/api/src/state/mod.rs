@@ -45,7 +45,7 @@ pub enum Content {
     Reverting,
     /// A copy's worker is writing a round, so it is a mixture of two rounds.
     ApplyingRound,
-    /// The same, and no snapshot has a complete round. A clone is the last resort for its data.
+    /// The same, and no snapshot has a complete round. A forced clone is the last resort for its data.
     WithoutRound,
 }
 

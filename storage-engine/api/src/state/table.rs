@@ -52,8 +52,8 @@ table! {
         ApplyingRound [No     No     No     Yes    Wait   Wait   No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
             "in the middle of a round of its copy"
             "let `cairn copy run` complete that, or go back to the last complete round with `cairn copy release VOLUME`"
-        WithoutRound  [No     No     No     Yes    Wait   Yes    No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
-            "without a complete round of its copy" "let `cairn copy run` apply one, or delete it with --force"
+        WithoutRound  [No     No     No     Yes    Wait   Force  No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
+            "without a complete round of its copy, and may hold half of one" "let `cairn copy run` apply one"
     }
     Role {
         None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::limits::VolumeLimits;
+use cairn_api::reason::Reason;
+use cairn_api::reserved::Owner;
 use cairn_api::state::Operation;
 use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::WantedEncryption;
@@ -87,6 +89,26 @@ impl AskedClone {
     }
 }
 
+/// Refuses a source that is not of one instant. Only half a round can be forced, since nothing better may be left.
+async fn admit_content(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    request: &api::CreateVolumeRequest,
+) -> Result<(), Status> {
+    let (volume, snapshot): (&str, &str) = (&request.source_volume, &request.source_snapshot);
+    let admitted: Result<(), Status> = match snapshot {
+        "" => volume_state::admit(engine, catalogue, volume, Operation::Clone).await.map(drop),
+        _ if Owner::of(snapshot) == Owner::PartialRound => Err(Reason::NeedsForce.refusal(format!(
+            "snapshot {volume}@{snapshot} may hold half a round of its copy: clone another one, or repeat this with --force"
+        ))),
+        _ => Ok(()),
+    };
+    match admitted {
+        Err(status) if request.force && Reason::of(&status) == Some(Reason::NeedsForce) => Ok(()),
+        admitted => admitted,
+    }
+}
+
 /// What is to be made of the source that a request names, or the clone that is there already.
 pub(super) async fn plan(
     engine: &Arc<Engine>,
@@ -126,9 +148,7 @@ pub(super) async fn plan(
     if let Some(group) = existing(catalogue, &request.name, shape, wanted, Some(&asked.source))? {
         return Ok(Creation::Exists(group));
     }
-    if asked.source.snapshot.is_none() {
-        volume_state::admit(engine, catalogue, &volume.name, Operation::Clone).await?;
-    }
+    admit_content(engine, catalogue, request).await?;
     let admit = |measured: Option<u64>| admission::clone(catalogue, &turn.seen, &asked.source, measured);
     if admit(None).is_err() {
         admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await)

@@ -55,7 +55,7 @@ fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u6
         return Ok(None);
     };
     let missing = || {
-        Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately. Otherwise `cairn volume clone` gives their present content, which may be half a round".to_owned())
+        Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately. Otherwise `cairn volume clone --force` gives their present content, which may be half a round".to_owned())
     };
     let (name, mut unix_s): (String, u64) = (name.ok_or_else(missing)?, 0);
     for volume in volumes {

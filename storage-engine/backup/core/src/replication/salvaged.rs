@@ -29,7 +29,7 @@ impl Replicator<'_> {
         {
             let here: String = match last_complete(self.site, volume)? {
                 Some(_) => format!("`cairn copy release {volume}` here for the last round that it has"),
-                None => format!("`cairn volume clone {volume} NAME` here for its present content"),
+                None => format!("`cairn volume clone {volume} NAME --force` here for its present content"),
             };
             return Err(Error::Locked(format!(
                 "volume '{volume}' was salvaged from a replica that a copy's worker had fenced, and may hold half a round, so it stays fenced: run `cairn copy promote --force` in the other cluster, or {here}"
