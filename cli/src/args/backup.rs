@@ -253,6 +253,9 @@ pub struct TargetAddArgs {
     /// Get short-lived credentials from the cloud platform, instead of saving a key
     #[arg(long, value_name = "KIND", ignore_case = true)]
     pub identity: Option<IdentityKind>,
+    /// Let volumes sleep in a directory that is not on a file server, although its disk then has their only data
+    #[arg(long)]
+    pub allow_local_sleep: bool,
 }
 
 /// Arguments of `cairn backup create`.

@@ -179,7 +179,7 @@ impl Kept {
         let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
         let mut recovery: Option<Vec<u8>> = given.value(RECOVERY_KEY);
         let known: Option<Target> = self.known(&file);
-        let target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
+        let mut target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
             Some(mut known) => {
                 known.location = location;
                 known
@@ -204,6 +204,7 @@ impl Kept {
                 added.target
             }
         };
+        target.allows_local_sleep = wished.spec.allow_local_sleep == Some(true);
         let bytes = ByteString(serde_json::to_vec(&target)?);
         if self.1.get(&file) != Some(&bytes) {
             self.set(json!({file: bytes, target.retired_name(): null})).await?;

@@ -73,7 +73,7 @@ pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, 
 
 fn sleep(cluster: &Cluster, target: Option<Target>, order: &SleepOrder, runtime: &Handle) -> Result<()> {
     let target: Target = target.with_context(|| format!("the BackupTarget {} is missing or unusable", order.target))?;
-    cluster.put_to_sleep(&target.open(runtime, TIMEOUT)?, order, &|_, _, _| {})?;
+    cluster.put_to_sleep(&target.open_for_sleep(runtime, TIMEOUT)?, order, &|_, _, _| {})?;
     tracing::info!(volume = order.volume, backup = order.backup, "asleep");
     Ok(())
 }

@@ -88,6 +88,7 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
     let recovery: Option<String> = key.as_ref().map(RecoveryKey::to_text);
     if let Some(before) = before.filter(|before| {
         before.target.location == target.location
+            && before.target.allows_local_sleep == target.allows_local_sleep
             && before.recovery == recovery
             && before.listed.elapsed() < LISTING_AGE_MAX
     }) {

@@ -39,6 +39,10 @@ pub(crate) struct BackupTargetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^/backups(/[A-Za-z0-9_-]+)?$"))]
     pub(crate) directory: Option<String>,
+    /// Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has their
+    /// only data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) allow_local_sleep: Option<bool>,
     /// Takes short-lived credentials from the cloud platform instead of the Secret. Workload is the identity of the
     /// service accounts cairn-backup and cairn-csi-controller, and Instance is that of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,13 @@ use crate::units::{ByteSize, has_grown};
 /// Sizes are whole multiples of this.
 const GRAIN_BYTES: u64 = 1 << 20;
 
+/// Filesystems that lose their content, by the magic numbers of `statfs(2)`. Neither disks nor backups are put there.
+pub const VOLATILE: [(u32, &str); 3] = [
+    (0x0102_1994, "tmpfs, which a reboot empties"),
+    (0x8584_58F6, "ramfs, which a reboot empties"),
+    (0x794C_7630, "an overlay, which is lost with its container"),
+];
+
 /// The disk of a directory.
 pub fn disk_in(directory: &Path) -> PathBuf {
     directory.join("cairn.disk")

@@ -44,7 +44,7 @@ stall() {
     briefly 5 "$@"
     rm -r vault/packs && mv packs vault/packs
 }
-add_target() { quiet "$1" backup target add vault dir "$work/vault" --recovery-key-file vault.key >/dev/null; }
+add_target() { quiet "$1" backup target add vault dir "$work/vault" --recovery-key-file vault.key --allow-local-sleep >/dev/null; }
 delete_others() { # SITE VOLUME
     for name in $(shown "$1" "snapshot list $2" '.snapshots[].name | select(test("^s[0-9]$") | not)' | tr -d '"'); do
         quiet "$1" snapshot delete "$2@$name" --now

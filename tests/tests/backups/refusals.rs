@@ -147,7 +147,9 @@ fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         noisy(cluster, "old", 3 * MIB)?;
         let data: Vec<u8> = noisy(cluster, "new", 2 * MIB)?;
-        let script: &str = r#"set -e; mkdir small; mount -t tmpfs -o size=4500k none small
+        let script: &str = r#"set -e; mkdir small
+            mkfs.ext4 -q -m 0 -b 4096 -N 256 -O ^has_journal,^resize_inode small.img 4900k
+            mount -o loop small.img small
             backup() { "$0" backup "$@"; }
             backup target add small dir small --recovery-key-file key
             backup create old --to small
@@ -168,5 +170,37 @@ fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
         )?;
         ensure!(read(cluster, "back")? == data);
         Ok(())
+    })
+}
+
+#[test]
+fn no_backup_goes_into_memory_and_a_volume_sleeps_on_a_local_disk_only_if_told() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        json(cluster, "target add near dir near --recovery-key-file key")?;
+        json(cluster, "create data --to near")?;
+        refused(
+            crate::user::cairn(cluster, "volume sleep data --to near"),
+            6,
+            &["--allow-local-sleep"],
+        )?;
+        ensure!(crate::user::listed(cluster, "near")?.len() == 1 && cluster.volume("data")?["asleep"] != true);
+
+        // A repository that was copied into memory can still be read.
+        let script: &str = r#"mkdir memory && mount -t tmpfs none memory || exit
+            "$0" backup target add new dir memory/new --recovery-key-file other.key && exit 9
+            "$0" backup target add new dir memory --recovery-key-file other.key && exit 9
+            test -z "$(ls -A memory)" -a ! -e other.key || exit 9
+            cp -a near memory/copy && mount --bind memory/copy near || exit
+            "$0" backup verify near/data || exit
+            "$0" backup create data --to near"#;
+        let shell = Tool::new("unshare")
+            .args(["--mount", "sh", "-c", script])
+            .arg(&cluster.binaries().cli);
+        refused(
+            s3::as_user(shell, cluster.dir()).env("CAIRN_ENGINE", cluster.engines[0].control_address()),
+            2,
+            &["near cannot hold backups, since it is on tmpfs"],
+        )
     })
 }

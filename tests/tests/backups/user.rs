@@ -104,7 +104,7 @@ pub(crate) fn add_vault(cluster: &Cluster) -> Result<()> {
     json(
         cluster,
         &format!(
-            "target add vault dir {0}/vault --recovery-key-file {0}/key",
+            "target add vault dir {0}/vault --recovery-key-file {0}/key --allow-local-sleep",
             cluster.dir().display()
         ),
     )

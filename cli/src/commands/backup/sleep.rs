@@ -37,6 +37,12 @@ fn target_of(volume: &Volume) -> Option<&str> {
     )
 }
 
+fn open_for_sleep(job: &Job<'_>, order: &SleepOrder) -> Result<Repository, CliError> {
+    job.target(&order.target)?
+        .open_for_sleep(job.runtime, job.global.timeout)
+        .map_err(to_cli_error)
+}
+
 pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
     let volume: Volume = cluster.volume(name).map_err(to_cli_error)?;
@@ -59,7 +65,7 @@ pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(
     }
     let bar: ByteBar = ByteBar::start(volume.size_bytes, format!("backing up {name}"));
     let asleep: Volume = cluster
-        .put_to_sleep(&job.open(&order.target)?, &order, &|what, done, all| {
+        .put_to_sleep(&open_for_sleep(job, &order)?, &order, &|what, done, all| {
             bar.say(what, done, all);
         })
         .map_err(to_cli_error)?;
@@ -161,7 +167,7 @@ pub(super) fn serve(job: &Job<'_>, keep_woken: Option<Duration>) -> Result<(), C
                 format!("sleep of {} in {}", order.volume, order.backup),
                 &|| {
                     cluster
-                        .put_to_sleep(&job.open(&order.target)?, &order, &|_, _, _| {})
+                        .put_to_sleep(&open_for_sleep(job, &order)?, &order, &|_, _, _| {})
                         .map(drop)
                         .map_err(to_cli_error)
                 },

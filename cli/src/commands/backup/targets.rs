@@ -6,7 +6,9 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
 use cairn_backup::replication;
-use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target, check_name};
+use cairn_backup::{
+    Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, check_name,
+};
 use cairn_tls::pem;
 
 use super::job::{Job, credentials, to_cli_error};
@@ -175,11 +177,14 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 )));
             }
         }
-        (_, Location::Dir(path)) => contexts::make_folder(path)?,
+        (_, Location::Dir(path)) if !path.exists() => {
+            Filesystem::require_lasting(path).map_err(to_cli_error)?;
+            contexts::make_folder(path)?;
+        }
         _ => {}
     }
     let Added {
-        target,
+        mut target,
         is_new: created,
         warnings,
     } = Target::add(
@@ -194,6 +199,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     warnings
         .iter()
         .for_each(|warning| remark(&format!("warning: {warning}")));
+    target.allows_local_sleep = args.allow_local_sleep;
     job.targets.own.save(name, &target).map_err(to_cli_error)?;
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),

@@ -14,6 +14,7 @@ use cairn_backup_core::{Error, Pending, Result, Store};
 use cairn_tls::private;
 use tokio::runtime::Handle;
 
+use crate::filesystem::Filesystem;
 use crate::task::{now_unix_s, random, spawn, unix_s};
 
 /// The folder of objects that are being written.
@@ -102,6 +103,10 @@ impl Directory {
 impl Store for Directory {
     fn location(&self) -> String {
         self.root.display().to_string()
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        self.run("", |root, _| Ok(Filesystem::require_lasting(root))).wait()?
     }
 
     fn create(&self, key: &str, content: Bytes, locked_until_unix_s: Option<u64>) -> Pending<bool> {

@@ -5,12 +5,14 @@
 
 mod bucket;
 mod directory;
+mod filesystem;
 mod probe;
 mod task;
 mod unproven;
 
 pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, Identity, Provider, aws_domain};
 pub use directory::Directory;
+pub use filesystem::Filesystem;
 pub use probe::{Contents, contents, probe};
 pub use task::{now_unix_s, random, spawn};
 pub use unproven::Unproven;

@@ -52,6 +52,11 @@ fn kept_or_new(kept: Option<Kept>, keeper: &dyn KeyKeeper, key: &RepositoryKey) 
     keeper.write(&new.to_file(key)?).map(|()| new)
 }
 
+/// Refuses a store that cannot take backups.
+fn test(store: &dyn Store) -> Result<()> {
+    store.check_writable().and_then(|()| probe(store))
+}
+
 /// Opens a repository whose headers are lost or damaged by a key from elsewhere, and gives it a new one if the store takes it.
 fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>) -> Result<Option<Repository>> {
     // If the known target finds its header, then it is the recovery key that is wrong.
@@ -86,7 +91,7 @@ impl Target {
                     return Err(error);
                 };
                 // The repository may have been copied to a store that was never tested.
-                let mut added: Added = Self::admit(location.clone(), &*store, &repository, &probe(&*store), false)?;
+                let mut added: Added = Self::admit(location.clone(), &*store, &repository, &test(&*store), false)?;
                 added.warnings.push(format!(
                     "an earlier target's key was used, so add a recovery key with `cairn backup target add-key`: {error}"
                 ));
@@ -114,7 +119,7 @@ impl Target {
         let found: Result<Contents> = contents(&*store);
         let is_new: bool = found == Ok(Contents::Empty);
         let (repository, probed): (Repository, Result<()>) = if is_new {
-            probe(&*store)?;
+            test(&*store)?;
             let key = RepositoryKey::new(random()?);
             let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
             (Repository::create(Arc::clone(&store), key, &recovery)?, Ok(()))
@@ -130,7 +135,7 @@ impl Target {
                 Ok(repository) => repository,
                 Err(refusal) => rescue(&store, &kept, known)?.ok_or(refusal)?,
             };
-            (repository, probe(&*store))
+            (repository, test(&*store))
         };
         Self::admit(location, &*store, &repository, &probed, is_new)
     }
@@ -159,6 +164,7 @@ impl Target {
                 location,
                 key: repository.key().clone(),
                 is_unproven: probed.is_err(),
+                allows_local_sleep: false,
             },
             is_new,
             warnings: warning.into_iter().collect(),

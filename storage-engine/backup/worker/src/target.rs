@@ -10,7 +10,7 @@ use std::{fmt, fs};
 use cairn_backup_core::collect::{Collected, Collection};
 use cairn_backup_core::format::{Id, RepositoryKey, check_name};
 use cairn_backup_core::{Error, Look, Repository, Result, Store};
-use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Unproven, random};
+use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Filesystem, Unproven, random};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -80,6 +80,9 @@ pub struct Target {
     /// Whether its store did not pass the test when it was added.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unproven: bool,
+    /// Whether volumes may sleep in it although it is a directory that is not known to be on another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_local_sleep: bool,
 }
 
 impl Target {
@@ -105,6 +108,21 @@ impl Target {
     /// Opens it. A store that stops answering is waited for as long as `patience` says.
     pub fn open(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
         Repository::open(self.store(runtime, patience)?, self.key.clone())
+    }
+
+    /// Opens it for a backup that is to be a volume's only data, which must not depend on one machine's disk.
+    pub fn open_for_sleep(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
+        let repository: Repository = self.open(runtime, patience)?;
+        repository.check_writable()?;
+        match &self.location {
+            Location::Dir(path) if !self.allows_local_sleep && Filesystem::of(path) != Filesystem::Remote => {
+                Err(Error::Locked(format!(
+                    "{} is not on a file server, so the loss of one disk could destroy a volume that sleeps there: use a bucket or NFS, or add the target again with --allow-local-sleep (allowLocalSleep in a BackupTarget)",
+                    path.display()
+                )))
+            }
+            Location::Dir(_) | Location::Bucket(..) => Ok(repository),
+        }
     }
 
     pub(crate) fn store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {

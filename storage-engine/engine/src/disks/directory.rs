@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_api::directory::Amount;
+use cairn_api::directory::{Amount, VOLATILE};
 use cairn_api::units::ByteSize;
 use cairn_reactor::disk::{self, FormatOptions};
 use nix::errno::Errno;
@@ -26,10 +26,7 @@ const DURABLE: [(u32, &str); 6] = [
     (0xCA45_1A4E, "bcachefs"),
 ];
 /// Others that people try.
-const REFUSED: [(u32, &str); 5] = [
-    (0x0102_1994, "tmpfs, which a reboot empties"),
-    (0x8584_58F6, "ramfs, which a reboot empties"),
-    (0x794C_7630, "an overlay, which is lost with its container"),
+const REFUSED: [(u32, &str); 2] = [
     (0x6969, "NFS, which is not this node's own storage"),
     (0x6573_5546, "FUSE, which may ignore flushes"),
 ];
@@ -80,7 +77,9 @@ pub(crate) fn check_filesystem(path: &Path) -> Result<(), String> {
     if name_in(&DURABLE).is_some() {
         return Ok(());
     }
-    let found: String = name_in(&REFUSED).unwrap_or_else(|| format!("a filesystem of type {magic:#x}"));
+    let found: String = name_in(&VOLATILE)
+        .or_else(|| name_in(&REFUSED))
+        .unwrap_or_else(|| format!("a filesystem of type {magic:#x}"));
     Err(format!(
         "is on {found}. Choose a directory on one of {}",
         DURABLE.map(|own| own.1).join(", ")
