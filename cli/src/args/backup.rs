@@ -195,7 +195,8 @@ pub enum TargetCommand {
     List,
     /// Remove a target; its backups remain, and its recovery key opens them again
     ///
-    /// The snapshots that volumes keep for it are deleted, so a later backup to it reads all data.
+    /// The snapshots that volumes keep for it are deleted, so a later backup to it reads all data. It is refused while a
+    /// volume sleeps there or is being restored from there, and while a copy is replicated through it.
     #[command(after_help = "Examples:
   cairn backup target remove vault")]
     Remove {
@@ -204,6 +205,9 @@ pub enum TargetCommand {
         /// Keep the snapshots, because someone else backs up this cluster to the same repository
         #[arg(long)]
         keep_snapshots: bool,
+        /// Even if a copy or a restore then stops, or the cluster does not answer
+        #[arg(long)]
+        force: bool,
     },
 }
 

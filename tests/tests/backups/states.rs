@@ -108,12 +108,13 @@ fn a_member_that_is_undeleted_under_another_name_has_left_its_copy() -> Result<(
         west.copy("release wal --yes").ok()?;
         ensure!(read(west.cluster, "wal")? == data);
 
-        let removed: Ran = cairn(east.cluster, "backup target remove s3").ok()?;
-        ensure!(
-            removed.stderr.contains("copy 'shop' gets no rounds"),
-            "{}",
-            removed.text()
-        );
+        refused(
+            cairn(east.cluster, "backup target remove s3"),
+            6,
+            &["copy 'shop'", "--force"],
+        )?;
+        east.round()?;
+        typed(east.cluster, "backup target remove s3 --force")?;
         typed(east.cluster, "volume delete data --force")?;
         typed(east.cluster, "volume undelete data --as old")?;
         ensure!(east.cluster.volume("old")?["replication"].is_null());

@@ -8,6 +8,7 @@ mod inspect;
 mod job;
 mod known;
 mod lost;
+mod removal;
 mod repair;
 mod restore;
 mod sleep;
@@ -66,9 +67,11 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
             name,
             recovery_key_file,
         }) => targets::add_key(job, name, recovery_key_file),
-        BackupCommand::Target(TargetCommand::Remove { name, keep_snapshots }) => {
-            targets::remove(job, name, *keep_snapshots)
-        }
+        BackupCommand::Target(TargetCommand::Remove {
+            name,
+            keep_snapshots,
+            force,
+        }) => removal::remove(job, name, *keep_snapshots, *force),
         BackupCommand::Serve(woken) => {
             log_warnings();
             sleep::serve(job, woken.keep_woken)

@@ -25,7 +25,7 @@ fn show(job: &Job<'_>, volume: &Volume) -> Result<(), CliError> {
     ))
 }
 
-fn target_of(volume: &Volume) -> Option<&str> {
+pub(super) fn target_of(volume: &Volume) -> Option<&str> {
     Some(
         volume
             .origin
@@ -94,31 +94,6 @@ pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
             .map_err(to_cli_error)?;
     }
     show(job, &cluster.volume(name).map_err(to_cli_error)?)
-}
-
-pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliError> {
-    let needed: Vec<String> = job
-        .cluster()
-        .ok()
-        .and_then(|cluster| cluster.plan_sleep(None).ok())
-        .map_or_else(
-            || {
-                remark("warning: the cluster does not say whether volumes sleep in this target");
-                Vec::new()
-            },
-            |plan| plan.needed,
-        );
-    match needed
-        .iter()
-        .find_map(|path| path.strip_prefix(target)?.strip_prefix('/')?.split('@').next())
-    {
-        Some(volume) => Err(CliError::new(
-            Kind::Refused,
-            format!("volume '{volume}' sleeps in target '{target}'"),
-            "wake it first, or delete it, also from the bin",
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Collects garbage, and scrubs the day's share of the repository.

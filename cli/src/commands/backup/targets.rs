@@ -5,7 +5,6 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
-use cairn_backup::replication;
 use cairn_backup::{
     Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, check_name,
 };
@@ -243,45 +242,4 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
             .map(view)
             .collect::<Result<_, CliError>>()?,
     })
-}
-
-pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result<(), CliError> {
-    super::sleep::refuse_if_needed(job, name)?;
-    let target: Option<Target> = job.target(name).ok();
-    if let Some(target) = &target {
-        let file: PathBuf = job.targets.common.retire(name, target).map_err(to_cli_error)?;
-        remark(&format!(
-            "The repository's key stays in {}. Delete that file only if you have the recovery key.",
-            file.display()
-        ));
-    }
-    job.targets
-        .holder(name)
-        .and_then(|holder| holder.remove(name))
-        .map_err(to_cli_error)?;
-    let is_in_use = |target: &Target| {
-        let names = job.targets.names();
-        names
-            .iter()
-            .any(|other| job.target(other).is_ok_and(|other| other.id() == target.id()))
-    };
-    let target: Option<Target> = target.filter(|target| !is_in_use(target));
-    if let (Some(target), Ok(cluster)) = (&target, job.cluster()) {
-        for copy in replication::copies_in(&cluster, target).unwrap_or_default() {
-            remark(&format!(
-                "warning: copy '{copy}' gets no rounds without this target, and a primary with --fence-after is fenced: add the target again, or run `cairn copy release` for its volumes"
-            ));
-        }
-    }
-    if let Some(target) = target.filter(|_| !keeps_snapshots)
-        && let Err(error) = job
-            .cluster()
-            .and_then(|cluster| cluster.forget_target(&target).map_err(to_cli_error))
-    {
-        remark(&format!(
-            "warning: its snapshots, backup-{:.8}-…, stay: {error}",
-            target.id()
-        ));
-    }
-    list(job)
 }

@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Visits all volumes, a page at a time.
-    pub(crate) fn each_volume(&self, mut visit: impl FnMut(&api::Volume)) -> Result<()> {
+    pub fn each_volume(&self, mut visit: impl FnMut(&api::Volume)) -> Result<()> {
         let mut request: api::ListVolumesRequest = api::ListVolumesRequest {
             entries_max: PAGE_VOLUMES,
             ..Default::default()
