@@ -62,8 +62,19 @@ pub enum CopyCommand {
     Create(CopySettingsArgs),
     /// Change a copy's volumes or times, on the primary
     #[command(after_help = "Examples:
-  cairn copy set vault/shop --fence-after 5m")]
-    Set(CopySettingsArgs),
+  cairn copy set vault/shop --fence-after 5m
+  cairn copy set vault/shop --add logs --remove wal")]
+    Set {
+        /// Its new settings.
+        #[command(flatten)]
+        settings: CopySettingsArgs,
+        /// Copy this volume as well; can be repeated
+        #[arg(long, value_name = "VOLUME")]
+        add: Vec<String>,
+        /// Stop copying this volume, which stays in both clusters; can be repeated
+        #[arg(long, value_name = "VOLUME")]
+        remove: Vec<String>,
+    },
     /// Send rounds as the primary, or apply them as a standby, until interrupted
     #[command(after_help = "Examples:
   cairn copy run vault/shop")]
@@ -144,7 +155,7 @@ pub struct CopySettingsArgs {
     /// The backup target, and the copy's name
     #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
     pub path: CopyPath,
-    /// All its volumes
+    /// All its volumes; a member that is left out needs --remove
     #[arg(value_name = "VOLUME")]
     pub volumes: Vec<String>,
     /// The time between two rounds; 1m for a new copy

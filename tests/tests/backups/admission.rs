@@ -61,7 +61,7 @@ fn a_bucket_that_refuses_writes_leaves_a_copy_as_it_was() -> Result<()> {
         for words in [
             "demote s3/shop",
             "set s3/shop data wal new",
-            "set s3/shop data",
+            "set s3/shop --remove wal",
             "delete s3/shop",
             "create s3/other new",
         ] {
@@ -126,12 +126,14 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.round().and_then(|_| west.round())?;
         noisy(east.cluster, "x", MIB)?;
-        east.ok("set s3/shop data wal x")?;
+        refused(east.copy("set s3/shop x"), 6, &["data, wal", "--add"])?;
+        ensure!(east.cluster.volume("x")?["replication"].is_null());
+        east.ok("set s3/shop --add x")?;
         typed(east.cluster, "volume delete x --force")?;
         refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
         east.load(1)?.stop();
         refused(east.copy("create s3/shop data wal x"), 3, &["'x'"])?;
-        east.ok("set s3/shop data wal")?;
+        east.ok("set s3/shop --remove x")?;
 
         typed(west.cluster, "volume delete wal --force --keep-snapshots")?;
         west.round()?;
@@ -193,7 +195,7 @@ fn an_undeleted_primary_with_a_lease_waits_for_its_worker_unless_it_has_left() -
         east.round()?;
         east.load(1)?.stop();
         typed(east.cluster, "volume delete wal --force")?;
-        east.ok("set s3/shop data")?;
+        east.ok("set s3/shop --remove wal")?;
         typed(east.cluster, "volume undelete wal")?;
         ensure!(east.cluster.volume("wal")?["replication"].is_null());
         east.load(1)?.stop();
@@ -208,7 +210,7 @@ fn no_quota_keeps_a_standby_from_following_the_replica_count() -> Result<()> {
     with_sites(&ClusterOptions::default(), |[east, west], _| {
         typed(east.cluster, "volume create x --size 8MiB --replicas 1 --tenant shop")?;
         typed(west.cluster, "tenant set shop --capacity 8MiB")?;
-        east.ok("set s3/shop x")?;
+        east.ok("set s3/shop x --remove data --remove wal")?;
         east.round().and_then(|_| west.round())?;
         typed(east.cluster, "volume replicas x --count 3")?;
         east.round().and_then(|_| west.round())?;

@@ -111,7 +111,7 @@ fn a_copy_without_a_worker_a_promotion_or_a_volume_is_a_problem() -> Result<()> 
 
         typed(east.cluster, "volume delete wal --force --snapshots")?;
         shows(east.cluster, &["CopyIncomplete"])?;
-        east.ok("set s3/shop data")?;
+        east.ok("set s3/shop --remove wal")?;
         shows(east.cluster, &[])?;
         typed(east.cluster, "volume delete data")?;
         ensure!(east.round().is_err());

@@ -43,8 +43,8 @@ fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliEr
 
 pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> {
     let worker: CopyWorker = match command {
-        CopyCommand::Create(args) => configure(job, args, true)?,
-        CopyCommand::Set(args) => configure(job, args, false)?,
+        CopyCommand::Create(args) => create(job, args)?,
+        CopyCommand::Set { settings, add, remove } => set(job, settings, add, remove)?,
         CopyCommand::Run {
             worker,
             once,
@@ -87,37 +87,71 @@ fn warn_of_losses<'a>(cluster: &Cluster, volumes: impl IntoIterator<Item = &'a S
     }
 }
 
-fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<CopyWorker, CliError> {
+fn settings(args: &CopySettingsArgs, volumes: BTreeSet<String>, interval_s: u64, fence_after_s: u64) -> Settings {
+    Settings {
+        volumes,
+        interval_s: args.interval.map_or(interval_s, |time| time.as_secs()),
+        fence_after_s: args.fence_after.map_or(fence_after_s, |time| time.as_secs()),
+    }
+}
+
+fn create(job: &Job<'_>, args: &CopySettingsArgs) -> Result<CopyWorker, CliError> {
     let worker: CopyWorker = open(job, &args.path, Placement::default())?;
-    let before: Settings = match is_new {
-        true => Settings {
-            volumes: [].into(),
-            interval_s: 60,
-            fence_after_s: 0,
-        },
-        false => worker.replicator().journal.role().map_err(to_cli_error)?.settings,
-    };
-    let settings: Settings = Settings {
-        volumes: if args.volumes.is_empty() {
-            before.volumes
-        } else {
-            args.volumes.iter().cloned().collect()
-        },
-        interval_s: args.interval.map_or(before.interval_s, |time| time.as_secs()),
-        fence_after_s: args.fence_after.map_or(before.fence_after_s, |time| time.as_secs()),
-    };
-    if is_new {
-        worker.replicator().create(&settings).map_err(to_cli_error)?;
-        remark(&format!(
-            "Keep `cairn copy run {}/{}` running in both clusters.",
-            args.path.target, args.path.name
+    let first: Settings = settings(args, args.volumes.iter().cloned().collect(), 60, 0);
+    worker.replicator().create(&first).map_err(to_cli_error)?;
+    remark(&format!(
+        "Keep `cairn copy run {}/{}` running in both clusters.",
+        args.path.target, args.path.name
+    ));
+    Ok(worker)
+}
+
+/// The volumes of a copy after a change. A list of `all` of them ends no volume's replication by leaving it out.
+fn members(
+    before: &BTreeSet<String>,
+    all: &[String],
+    add: &[String],
+    remove: &[String],
+) -> Result<BTreeSet<String>, CliError> {
+    if let Some(both) = all.iter().chain(add).find(|volume| remove.contains(volume)) {
+        return Err(CliError::new(
+            Kind::Usage,
+            format!("volume '{both}' cannot both stay and be removed"),
+            "name it once",
         ));
-    } else {
-        worker
-            .replicator()
-            .configure(&settings)
-            .and_then(|()| worker.replicator().guard())
-            .map_err(to_cli_error)?;
+    }
+    let staying = before.iter().filter(|volume| !remove.contains(volume));
+    let after: BTreeSet<String> = staying.chain(all).chain(add).cloned().collect();
+    let mut omitted: Vec<&str> = after.iter().map(String::as_str).collect();
+    omitted.retain(|volume| !all.is_empty() && all.iter().chain(add).all(|named| named != volume));
+    if omitted.is_empty() {
+        return Ok(after);
+    }
+    Err(CliError::new(
+        Kind::Refused,
+        format!(
+            "the list leaves out {}, whose replication would end",
+            omitted.join(", ")
+        ),
+        format!(
+            "name new volumes with --add, or pass --remove {}",
+            omitted.join(" --remove ")
+        ),
+    ))
+}
+
+fn set(job: &Job<'_>, args: &CopySettingsArgs, add: &[String], remove: &[String]) -> Result<CopyWorker, CliError> {
+    let worker: CopyWorker = open(job, &args.path, Placement::default())?;
+    let before: Settings = worker.replicator().journal.role().map_err(to_cli_error)?.settings;
+    let volumes: BTreeSet<String> = members(&before.volumes, &args.volumes, add, remove)?;
+    worker
+        .replicator()
+        .configure(&settings(args, volumes, before.interval_s, before.fence_after_s))
+        .and_then(|()| worker.replicator().guard())
+        .map_err(to_cli_error)?;
+    // No error, since an interrupted removal is finished by repeating it.
+    for volume in remove.iter().filter(|volume| !before.volumes.contains(*volume)) {
+        remark(&format!("Volume {volume} is not in this copy."));
     }
     Ok(worker)
 }
@@ -309,4 +343,30 @@ fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError>
         released: volumes.to_vec(),
         reset_to_unix_s,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_leaves_only_if_it_is_removed_by_name() {
+        let names = |words: &str| Vec::from_iter(words.split_whitespace().map(str::to_owned));
+        let after = |all: &str, add: &str, remove: &str| {
+            members(
+                &names("data wal").into_iter().collect(),
+                &names(all),
+                &names(add),
+                &names(remove),
+            )
+            .map(|volumes| Vec::from_iter(volumes).join(" "))
+            .map_err(|error| error.kind)
+        };
+        assert_eq!(after("", "", ""), Ok("data wal".to_owned()));
+        assert_eq!(after("", "logs", "wal"), Ok("data logs".to_owned()));
+        assert_eq!(after("data logs", "", "wal"), Ok("data logs".to_owned()));
+        assert_eq!(after("data wal logs", "", ""), Ok("data logs wal".to_owned()));
+        assert_eq!(after("logs", "", "wal"), Err(Kind::Refused));
+        assert_eq!(after("", "wal", "wal"), Err(Kind::Usage));
+    }
 }

@@ -59,7 +59,7 @@ table! {
         None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "in no copy" ""
         Primary       [Yes    Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
-            "part of a copy" "remove it from that with `cairn copy set`, or run `cairn copy release VOLUME`"
+            "part of a copy" "remove it from that with `cairn copy set --remove VOLUME`, or run `cairn copy release VOLUME`"
         Standby       [No     No     No     Yes    Yes    Yes    No     No     No     Yes    Force  Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "fenced by its copy" "run `cairn copy promote`, or `cairn copy release VOLUME`"
     }

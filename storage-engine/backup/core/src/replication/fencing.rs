@@ -140,7 +140,7 @@ impl Replicator<'_> {
     pub fn require_member(self, volume: &str) -> Result<()> {
         if self.site.state(volume)? == VolumeState::Outside {
             return Err(Error::NotFound(format!(
-                "volume '{volume}' was deleted or released: choose the volumes of copy '{}' again with `cairn copy set`",
+                "volume '{volume}' was deleted or released: take it out of copy '{}' with `cairn copy set --remove {volume}`",
                 self.journal.name
             )));
         }
