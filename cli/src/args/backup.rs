@@ -84,7 +84,7 @@ pub enum BackupCommand {
         /// The backup
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
-        /// Delete all backups of the volume, or with @NAME all that have this name
+        /// Delete all backups of the volume, or with @NAME all that have this name, even if none is left then
         #[arg(long)]
         force: bool,
         /// Skip garbage collection; a later `cairn backup collect` frees the space

@@ -147,7 +147,7 @@ impl<'a> Scene<'a> {
             let shared: String = self.kept.keys().nth(step).context("no backup is left")?.clone();
             json(self.cluster, "create spare --to s3 --name once")?;
             for path in ["spare@once", &shared] {
-                json(self.cluster, &format!("delete s3/{path} --no-collect"))?;
+                json(self.cluster, &format!("delete s3/{path} --no-collect --force"))?;
                 self.kept.remove(path);
             }
             let has_step: bool = self.kill_at("collect s3", victim, changes_data, step)?;

@@ -33,7 +33,7 @@ fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
             }
             json(cluster, "delete vault/data@open")?;
             ensure!(
-                json(cluster, "delete vault/spare@open")?["freed_bytes"].as_u64() > Some(MIB),
+                json(cluster, "delete vault/spare@open --force")?["freed_bytes"].as_u64() > Some(MIB),
                 "versions are not freed"
             );
             refused(backup(cluster, "delete vault/data@year --force"), 6, &["locked until"])?;

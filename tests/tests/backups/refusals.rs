@@ -138,6 +138,11 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         }
         fs::rename(away, mounted)?;
         json(cluster, "delete nas/data@first")?;
+        refused(
+            backup(cluster, "delete nas/data@second"),
+            6,
+            &["the last backup", "--force"],
+        )?;
         restores(cluster, "nas/data@second", &data)
     })
 }

@@ -105,7 +105,7 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
         ] {
             typed(cluster, words)?;
         }
-        typed(cluster, "backup delete vault/v@b")?;
+        typed(cluster, "backup delete vault/v@b --force")?;
         let shop: Value = typed(cluster, "tenant list shop")?;
         let charged: Option<u64> = shop["tenants"][0]["used"]["backup-space"].as_u64();
         ensure!(charged.unwrap_or(0) == 0, "a deleted backup is charged: {shop}");

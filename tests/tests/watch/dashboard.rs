@@ -128,7 +128,7 @@ impl Visitor {
         browser.sees("1 volume has a failed backup: shop/search-index")?;
         self.see_protection(cluster)?;
         browser.click("Backups")?;
-        stalls::ok(|| backup("delete nas/pvc-5d8ab7e4@tuesday"))?;
+        stalls::ok(|| backup("delete nas/pvc-5d8ab7e4@tuesday --force"))?;
         stalls::ok(|| backup("target remove broken"))?;
         browser.sees("Backed up\n0\nOlder than 2 days\n0\nFailed\n0\nNone recorded\n4")
     }

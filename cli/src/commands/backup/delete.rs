@@ -3,13 +3,34 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_backup::{BackupId, BackupPath, Cluster, Filter, IDLE_MAX, Repository};
+use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Filter, IDLE_MAX, Repository};
 
 use super::job::{Job, to_cli_error};
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::CollectedView;
+
+/// A deletion cannot be undone, and this one would leave a volume without any backup in the target.
+fn refuse_last(repository: &Repository, meant: &[BackupId]) -> Result<(), CliError> {
+    let volume: Option<&str> = meant.first().map(|id| id.volume.as_str());
+    let all: Vec<Candidate> = repository
+        .matches(volume, &Filter::default())
+        .map_err(to_cli_error)?
+        .candidates;
+    let readable = all
+        .iter()
+        .filter_map(|one| Some((&one.id, one.origin.as_ref()?.volume())));
+    let mut going = readable.clone().filter(|(id, _)| meant.contains(id));
+    let is_kept = |volume: (&str, u64)| readable.clone().any(|(id, own)| own == volume && !meant.contains(id));
+    going.find(|(_, volume)| !is_kept(*volume)).map_or(Ok(()), |(id, _)| {
+        Err(CliError::new(
+            Kind::Refused,
+            format!("{id} is the last backup of its volume in this target"),
+            "make another one first, or add --force",
+        ))
+    })
+}
 
 pub(super) fn delete(
     job: &Job<'_>,
@@ -30,6 +51,9 @@ pub(super) fn delete(
             format!("{path} means all backups of the volume ({})", meant.len()),
             format!("name one as {path}@NAME, or add --force"),
         ));
+    }
+    if !is_forced {
+        refuse_last(&repository, &meant)?;
     }
     let mut view = CollectedView::default();
     let mut delete = repository.deleter();
