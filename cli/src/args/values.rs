@@ -15,7 +15,7 @@ const ABSENCE_MAX: Duration = Duration::from_secs(86_400);
 /// For how long engines let a token count at most.
 const VALIDITY_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// Reads a size that must be a positive multiple of the 4 KiB block.
+/// Reads a positive size in whole blocks. One with a unit is rounded up.
 ///
 /// # Errors
 /// A sentence for the user.
@@ -120,7 +120,14 @@ mod tests {
 
     #[test]
     fn sizes_are_whole_blocks_and_the_refusal_names_the_nearest() {
-        assert_eq!(parse_size("1GiB"), Ok(ByteSize(1 << 30)));
+        for (text, bytes) in [
+            ("1GiB", 1 << 30),
+            ("10GB", 10_000_003_072),
+            ("5k", 8192),
+            ("1.1MiB", 1_155_072),
+        ] {
+            assert_eq!(parse_size(text), Ok(ByteSize(bytes)), "{text}");
+        }
         assert_eq!(
             parse_size("5000").unwrap_err(),
             "5000 bytes are not a multiple of the block of 4096: try 4096 or 8192"

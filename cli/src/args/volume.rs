@@ -296,7 +296,7 @@ pub struct LimitArgs {
 pub struct ResizeArgs {
     /// The volume
     pub name: String,
-    /// The new size, a multiple of 4KiB; volumes cannot shrink
+    /// The new size, such as 20GiB or 20GB, rounded up to 4KiB; volumes cannot shrink
     #[arg(long, value_parser = parse_size)]
     pub size: ByteSize,
     /// Return as soon as the cluster has accepted the size

@@ -139,8 +139,12 @@ fn bytes(text: &str) -> Result<u64, String> {
     Ok(size.0)
 }
 
+/// A size such as `10GB` or `1.1GiB` is rounded up. A count of bytes is meant exactly.
 fn size(text: &str) -> Result<u64, String> {
-    let size: u64 = bytes(text)?;
+    let mut size: u64 = bytes(text)?;
+    if text.trim().trim_end_matches('B').ends_with(char::is_alphabetic) {
+        size = size.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(size);
+    }
     let below: u64 = size / BLOCK_BYTES * BLOCK_BYTES;
     let near: String = match below {
         _ if size == 0 => return Err("the size cannot be 0 bytes: give at least 4KiB".to_owned()),

@@ -48,7 +48,7 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Size, a multiple of 4KiB; volumes are thin-provisioned, so only written data uses space.
+    /// Size, such as 10GiB or 10GB, rounded up to 4KiB; volumes are thin-provisioned, so only written data uses space.
     size_bytes: Size = "size", None, By("cairn volume resize"), Always, Record, Absent;
     /// The pool to place the replicas in.
     pool: Name = "pool", Some("default"), By("cairn volume move"), Placement, Record, Mutable("pool");
