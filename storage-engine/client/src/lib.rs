@@ -4,6 +4,7 @@
 
 mod attach;
 pub mod bootstrap;
+pub mod calls;
 pub mod compat;
 pub mod copies;
 pub mod diagnosis;

@@ -4,7 +4,6 @@
 //! anonymous and not restricted. That is whoever may open the Unix socket, root and the engine's own user over TCP ([`local`]), and
 //! everybody in a network that is declared trusted.
 
-pub(crate) mod calls;
 mod gate;
 mod links;
 mod local;
@@ -18,6 +17,7 @@ use tonic::codegen::http::header::USER_AGENT;
 use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::transport::server::UdsConnectInfo;
 
+pub(crate) use cairn_client::calls;
 pub(crate) use gate::Gate;
 pub(crate) use links::links_to;
 pub(crate) use local::{is_own_user, plain_from};

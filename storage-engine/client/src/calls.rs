@@ -4,7 +4,7 @@ use cairn_tls::Role;
 
 /// What a call does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Nature {
+pub enum Nature {
     /// It tells something, and changes nothing. Everybody who has a certificate may, unless it is for a volume only.
     Reads,
     /// It changes something on behalf of somebody. Administrators may, and these.
@@ -17,12 +17,12 @@ use Nature::{Changes, Internal, Reads};
 use Role::{CsiController, CsiNode, Operator};
 
 /// The call of which a worker has some for each volume, for hours. It holds one short answer at a time.
-pub(crate) const RESTORE: &str = "RestoreVolume";
+pub const RESTORE: &str = "RestoreVolume";
 /// The calls whose requests have no end.
-pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
+pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 99] = [
+pub const CALLS: [(&str, Nature); 99] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
@@ -125,14 +125,14 @@ pub(crate) const CALLS: [(&str, Nature); 99] = [
 ];
 
 /// What the call does. One that is not known here is for administrators.
-pub(crate) fn nature(call: &str) -> Nature {
+pub fn nature(call: &str) -> Nature {
     let known = CALLS.iter().find(|(name, _)| *name == call);
     known.map_or(Changes(&[]), |(_, nature)| *nature)
 }
 
 impl Nature {
     /// Whether somebody in this role may ask for it.
-    pub(crate) fn is_for(self, role: Role) -> bool {
+    pub fn is_for(self, role: Role) -> bool {
         match (role, self) {
             (Role::Engine, _) => true,
             (Role::Volume, _) => false,
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     /// The definition of the control API.
-    const PROTOCOL: &str = include_str!("../../../api/proto/control.proto");
+    const PROTOCOL: &str = include_str!("../../api/proto/control.proto");
 
     #[test]
     fn every_call_is_known_for_what_it_is() {
@@ -162,7 +162,7 @@ mod tests {
 
     /// The page that has the table, and what stands before and behind it.
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/access-control.md");
-    const BEFORE: &str = "storage-engine/engine. -->\n";
+    const BEFORE: &str = "storage-engine/client. -->\n";
     const BEHIND: &str = "<!-- Until here. -->";
 
     #[test]
