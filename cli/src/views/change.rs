@@ -1,14 +1,28 @@
 //! Entries of the audit log.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_api::control;
-use cairn_api::units::ByteSize;
+use cairn_api::units::{ByteSize, time_text};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::table::{Column, layout};
 use super::{View, non_empty, printable, span};
+
+/// Fields by which programs talk to each other, or that another field repeats. JSON output has them.
+const INTERNAL: [&str; 9] = [
+    "actor",
+    "check_room",
+    "claim_manifest",
+    "generation",
+    "inherited",
+    "limits",
+    "near_only",
+    "request_id",
+    "standby_token",
+];
 
 /// A call that was to change something.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -29,7 +43,7 @@ pub struct ChangeView {
     pub asked: Value,
     /// NAMESPACE/NAME of the claim whose volume it names, while that is there.
     pub claim: Option<String>,
-    /// `done`, or the refusal.
+    /// `done`, `held back` with the reason, or the refusal.
     pub result: String,
     /// How often it was asked so in a row.
     pub times: u32,
@@ -80,15 +94,31 @@ impl ChangeView {
         }
     }
 
+    /// Unless it was done: what became of it, and why. A refusal is stored behind the name of its status code.
+    pub(crate) fn setback(&self) -> Option<(&'static str, &str)> {
+        Some(match self.result.split_once(": ") {
+            _ if self.result == "done" => return None,
+            Some(("held back", why)) => ("held back", why),
+            Some(("Unavailable" | "DeadlineExceeded" | "Cancelled" | "Internal" | "Unknown", why)) => {
+                ("not confirmed", why)
+            }
+            Some((code, why)) if !code.contains(' ') => ("refused", why),
+            _ => ("not confirmed", &self.result),
+        })
+    }
+
     /// The request's plain fields, names first.
     pub(crate) fn details(&self) -> String {
         let mut fields: Vec<(&String, &Value)> = self.asked.as_object().into_iter().flatten().collect();
-        fields.sort_by_key(|(key, _)| (*key != "volume", *key != "volumes", *key != "name"));
+        fields.sort_by_key(|(key, _)| (*key != "volume", *key != "volumes", *key != "name", *key != "node"));
         let field = |(key, value): (&String, &Value)| match (key.as_str(), value) {
             ("name" | "volume" | "node", Value::String(name)) => vec![name.clone()],
-            ("size_bytes", size) => Vec::from_iter(size.as_u64().map(|bytes| ByteSize(bytes).to_string())),
-            (_, Value::Bool(_)) => vec![key.replace('_', " ")],
-            ("nodes" | "limits" | "actor", _) if !value.is_string() => Vec::new(),
+            ("holder", _) if value == "cli" => Vec::new(),
+            ("valid_s", _) if self.asked["retire"] == true => Vec::new(),
+            ("valid_s", _) => Vec::from_iter(value.as_u64().map(|seconds| format!("for {}", span(seconds)))),
+            ("entries", Value::Array(entries)) => entries.iter().map(bin_entry).collect(),
+            ("nodes", _) if !value.is_string() => Vec::new(),
+            (_, Value::Bool(true)) if !INTERNAL.contains(&key.as_str()) => vec![key.replace('_', " ")],
             _ => assignments(key, value),
         };
         let mut words: Vec<String> = fields.into_iter().flat_map(field).collect();
@@ -102,19 +132,32 @@ impl ChangeView {
     }
 }
 
-/// A field as `key=value`. A nested one, such as a volume's settings, gives one for each of its own fields.
+fn bin_entry(entry: &Value) -> String {
+    let names = ["volume", "snapshot"].iter().filter_map(|field| entry[field].as_str());
+    Vec::from_iter(names.filter(|name| !name.is_empty())).join("@")
+}
+
+/// A field as `key=value`, written as flags are. A nested one, such as a volume's settings, gives one for each of its own fields.
 fn assignments(key: &str, value: &Value) -> Vec<String> {
-    match value {
-        Value::Object(fields) => Vec::from_iter(fields.iter().flat_map(|(key, value)| assignments(key, value))),
-        Value::String(text) => vec![format!("{key}={text}")],
-        Value::Array(items) if items.iter().all(Value::is_string) => {
-            vec![format!(
-                "{key}={}",
-                Vec::from_iter(items.iter().filter_map(Value::as_str)).join(",")
-            )]
+    let number: Option<u64> = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+    let (name, unit): (&str, &str) = key.rsplit_once('_').unwrap_or((key, key));
+    let (key, text): (&str, String) = match (value, unit, number) {
+        _ if INTERNAL.contains(&key) => return Vec::new(),
+        (Value::Object(fields), ..) => {
+            return Vec::from_iter(fields.iter().flat_map(|(key, value)| assignments(key, value)));
         }
-        _ => vec![format!("{key}={value}")],
-    }
+        (_, "bytes" | "size" | "bandwidth", Some(bytes)) => (name, ByteSize(bytes).to_string()),
+        (_, "s", Some(seconds)) if !name.ends_with("_unix") && !name.ends_with("_per") => {
+            (name, time_text(Duration::from_secs(seconds)))
+        }
+        (Value::String(text), ..) => (key, text.clone()),
+        (Value::Array(items), ..) if items.iter().all(Value::is_string) => {
+            (key, Vec::from_iter(items.iter().filter_map(Value::as_str)).join(","))
+        }
+        (Value::Null, ..) => return Vec::new(),
+        _ => (key, value.to_string()),
+    };
+    vec![format!("{}={text}", key.replace('_', "-"))]
 }
 
 /// The newest changes.
@@ -153,7 +196,10 @@ impl View for ChangeListView {
     fn table(&self) -> String {
         // Whoever may ask an engine has written these words.
         let row = |one: &ChangeView| {
-            let cells: [String; 5] = [one.when(), one.asker(), one.action(), one.details(), one.result.clone()];
+            let result: String = one
+                .setback()
+                .map_or_else(|| "done".to_owned(), |(word, why)| format!("{word}: {why}"));
+            let cells: [String; 5] = [one.when(), one.asker(), one.action(), one.details(), result];
             cells.iter().map(|cell| printable(cell)).collect()
         };
         let table: String = match self.changes.is_empty() {
@@ -170,6 +216,40 @@ impl View for ChangeListView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_and_results_are_told_without_internals() {
+        let told = |asked: &str, result: &str| {
+            let change = control::Change {
+                asked: asked.to_owned(),
+                result: result.to_owned(),
+                ..control::Change::default()
+            };
+            let view: ChangeView = ChangeView::new(change, &|_| None);
+            format!("{} {:?}", view.details(), view.setback())
+        };
+        assert_eq!(
+            told(
+                r#"{"check_room": true, "holder": "cli", "node": "b", "valid_s": 1800}"#,
+                "held back: a is drained"
+            ),
+            r#"b, for 30m Some(("held back", "a is drained"))"#
+        );
+        assert_eq!(
+            told(
+                r#"{"name": "v", "size_bytes": 4096, "settings": {"named": {"size": "4096"}}}"#,
+                "AlreadyExists: it exists"
+            ),
+            r#"v, size=4 KiB Some(("refused", "it exists"))"#
+        );
+        assert_eq!(
+            told(
+                r#"{"entries": [{"volume": "v", "snapshot": "s", "volume_id": 7}]}"#,
+                "done"
+            ),
+            "v@s None"
+        );
+    }
 
     #[test]
     fn nested_settings_are_listed_once_and_without_their_json() {

@@ -16,7 +16,7 @@ use tracing::{Instrument as _, Span};
 use super::Caller;
 use super::calls::{Nature, RESTORE, STREAMS, nature};
 use super::quota::{self, Quotas};
-use crate::audit::{AuditLog, Entry};
+use crate::audit::{AuditLog, Entry, HeldBack};
 use crate::peers::hops;
 use crate::peers::route;
 
@@ -112,7 +112,10 @@ where
                 request = http::Request::from_parts(parts, Body::new(Full::new(body)));
             }
             let answer = service.call(request).await?;
-            entry.end(Status::from_header_map(answer.headers()).as_ref());
+            match answer.extensions().get::<HeldBack>() {
+                Some(held) => entry.hold_back(held),
+                None => entry.end(Status::from_header_map(answer.headers()).as_ref()),
+            }
             note(&told, &answer);
             Ok(quota::counted(answer, permit))
         };

@@ -63,6 +63,10 @@ impl AuditLog {
     }
 }
 
+/// An extension of a successful reply: why what was asked for is not granted yet.
+#[derive(Clone, Debug)]
+pub(crate) struct HeldBack(pub(crate) String);
+
 /// A call under way.
 pub(crate) struct Entry {
     log: Arc<AuditLog>,
@@ -89,6 +93,10 @@ impl Entry {
     /// For this.
     pub(crate) fn asked(&mut self, message: &[u8]) {
         self.asked = calls::asked(&self.call, message);
+    }
+
+    pub(crate) fn hold_back(&mut self, HeldBack(why): &HeldBack) {
+        self.result = Some(format!("held back: {why}"));
     }
 
     /// It was refused, or done.

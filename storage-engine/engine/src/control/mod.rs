@@ -443,9 +443,14 @@ impl Control for ControlService {
     }
 
     async fn drain_node(&self, request: Request<api::DrainNodeRequest>) -> Reply<api::Drain> {
-        on_leader!(&self.engine, request, drain_node, |engine, request| {
+        let mut reply: Response<api::Drain> = on_leader!(&self.engine, request, drain_node, |engine, request| {
             drains::drain(&engine, request)
-        })
+        })?;
+        if !reply.get_ref().granted {
+            let held = crate::audit::HeldBack(reply.get_ref().reason.clone());
+            reply.extensions_mut().insert(held);
+        }
+        Ok(reply)
     }
 
     async fn return_node(&self, request: Request<api::ReturnNodeRequest>) -> Reply<api::ReturnNodeReply> {
