@@ -13,6 +13,14 @@ pub fn span(seconds: u64) -> String {
     format!("{}{unit}", seconds / length)
 }
 
+/// What is said of something that ends in so many seconds, which are negative after its end.
+pub fn expiry(in_s: i64) -> String {
+    u64::try_from(in_s).map_or_else(
+        |_| "has expired".to_owned(),
+        |in_s| format!("expires in {}", span(in_s)),
+    )
+}
+
 /// Somebody else's text, without what a terminal would take for a command.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::disks::DiskLabel;
 use crate::identity;
 use crate::keys::KeyFile;
-use crate::listen::nbd_tls::NbdTls;
+use crate::state::nbd_tls::NbdTls;
 
 /// Everything that would stop an engine with this configuration, or one of its disks, each with what to do.
 pub fn problems(config: &Config) -> Vec<String> {

@@ -25,10 +25,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::dates::{self, time_of};
 use crate::identity::{Identity, IdentityError, Role};
 use crate::pem::{self, PemError};
+use crate::validity::Validity;
 use crate::watched::Watched;
 
-/// With fewer days left a certificate is warned of when it is read.
-const WARNING_DAYS: i64 = 14;
 /// What is spoken within on control connections, HTTP/2, and on links between engines.
 const PROTOCOL: &[u8] = b"h2";
 const LINK_PROTOCOL: &[u8] = b"cairn-link";
@@ -166,7 +165,7 @@ impl Credentials {
         let renewed = current.get(|| {
             let renewed = Current::load(&self.paths)?;
             let now = OffsetDateTime::now_utc();
-            if before.holds_at(now) && !renewed.holds_at(now) {
+            if before.validity().holds_now() && !renewed.validity().holds_now() {
                 return Err(CredentialsError::Untimely {
                     file: self.paths.certificate.clone(),
                     begins: time_of(renewed.begins_unix_s),
@@ -251,8 +250,12 @@ impl Current {
         })
     }
 
-    fn holds_at(&self, time: OffsetDateTime) -> bool {
-        (self.begins_unix_s..self.ends_unix_s).contains(&time.unix_timestamp())
+    /// The own certificate's dates.
+    pub const fn validity(&self) -> Validity {
+        Validity {
+            begins_unix_s: self.begins_unix_s,
+            ends_unix_s: self.ends_unix_s,
+        }
     }
 
     /// Makes a connection to the data listener of the node's engine a link.
@@ -291,10 +294,11 @@ fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityErr
         X509Certificate::from_der(certificate).map_err(|error| IdentityError::Damaged(error.to_string()))?;
     let begins_unix_s = parsed.validity().not_before.timestamp();
     let ends_unix_s = parsed.validity().not_after.timestamp();
-    let days = (ends_unix_s - OffsetDateTime::now_utc().unix_timestamp()) / 86_400;
-    if days < WARNING_DAYS {
-        tracing::warn!(%identity, days, "the certificate expires soon: renew it");
+    Validity {
+        begins_unix_s,
+        ends_unix_s,
     }
+    .warn_of_end(&identity);
     Ok((identity, begins_unix_s, ends_unix_s))
 }
 

@@ -25,6 +25,8 @@ mod rejection;
 #[cfg(feature = "connections")]
 mod request;
 #[cfg(feature = "connections")]
+mod validity;
+#[cfg(feature = "connections")]
 mod watched;
 
 #[cfg(feature = "connections")]
@@ -46,5 +48,7 @@ pub use identity::{Identity, IdentityError, Role};
 pub use rejection::Rejection;
 #[cfg(feature = "connections")]
 pub use request::{PublicKey, is_issued_by, is_valid_now, new_key, public_half};
+#[cfg(feature = "connections")]
+pub use validity::Validity;
 #[cfg(feature = "connections")]
 pub use watched::Watched;

@@ -141,16 +141,28 @@ fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
 
 pub(super) fn engine(found: &mut Found, engine: &EngineActivity) {
     let node: &str = &engine.node;
-    for (id, what, in_s) in [
-        ("CertificateEnds", "certificate", engine.certificate_ends_in_s),
-        ("KeyTokenEnds", "Vault token", engine.key_token_ends_in_s),
+    let for_nbd: &[(&str, &str)] = &[("NODE", node), ("/etc/cairn/tls", "/etc/cairn/nbd --host ADDRESSES")];
+    for (id, what, in_s, places) in [
+        (
+            "CertificateEnds",
+            "certificate",
+            engine.certificate_ends_in_s,
+            &for_nbd[..1],
+        ),
+        (
+            "CertificateEnds",
+            "NBD certificate",
+            engine.nbd_certificate_ends_in_s,
+            for_nbd,
+        ),
+        ("KeyTokenEnds", "Vault token", engine.key_token_ends_in_s, &for_nbd[..1]),
     ] {
         if let Some(in_s) = in_s.filter(|in_s| *in_s < ENDS_WITHIN_S) {
-            let when: String = u64::try_from(in_s).map_or_else(
-                |_| "has expired".to_owned(),
-                |in_s| format!("expires in {}", span(in_s)),
+            found.add(
+                id,
+                format!("The {what} of node {node} {}", crate::words::expiry(in_s)),
+                places,
             );
-            found.add(id, format!("The {what} of node {node} {when}"), &[("NODE", node)]);
         }
     }
     for (id, holds, what) in [

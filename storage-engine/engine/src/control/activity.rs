@@ -76,6 +76,7 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
             .credentials
             .as_ref()
             .map(|own| from_now(own.current().ends_unix_s)),
+        nbd_certificate_ends_in_s: engine.nbd_tls.get().and_then(|tls| tls.ends_unix_s().map(from_now)),
         key_token_ends_in_s: engine
             .keys
             .token_end()

@@ -9,7 +9,6 @@ mod greetings;
 pub mod iscsi;
 pub mod metrics;
 pub mod nbd;
-pub mod nbd_tls;
 mod rate;
 mod resume;
 mod since;

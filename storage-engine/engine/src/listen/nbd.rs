@@ -1,5 +1,7 @@
 //! NBD clients, over TCP and a unix socket: negotiation here, transmission on the thread of the disk that holds the volume's
 //! local replica.
+//!
+//! A TCP client needs a certificate, unless it is root or the engine's user on this machine, or the network is declared trusted.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -18,18 +20,38 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::exports::{Lookups, Refusal, Source};
-use super::nbd_tls::NbdTls;
 use super::{RateLimit, resume};
+use crate::access::is_own_user;
+use crate::config::Listener;
 use crate::control::Tunnelled;
 use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
+use crate::state::nbd_tls::NbdTls;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes received at once during negotiation.
 const RECEIVE_BYTES: usize = 64 << 10;
+
+/// What a client hears who lacks the certificate that it needs.
+const UNKNOWN_USER: &str =
+    "without a client certificate, only root and the engine's user may connect over TCP: use nbd.socket";
+
+/// What a client must do before it may name an export.
+struct Entry {
+    tls: TlsPolicy,
+    needs_certificate: bool,
+}
+
+impl Entry {
+    /// For a connection that a socket's mode or the control API has admitted.
+    const ADMITTED: Self = Self {
+        tls: TlsPolicy::Off,
+        needs_certificate: false,
+    };
+}
 
 /// Why NBD cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +100,7 @@ pub fn spawn(
                 &limit,
                 socket,
                 Source::Tunnel(machine),
-                TlsPolicy::Off,
+                Entry::ADMITTED,
                 super::hand_over_unix,
             );
         }
@@ -87,20 +109,26 @@ pub fn spawn(
 }
 
 /// Accepts on TCP until the engine drains.
-async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, mut tls: NbdTls) {
+async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, tls: NbdTls) {
+    let tls: &NbdTls = engine.nbd_tls.get_or_init(|| tls);
+    let is_trusted: bool = engine.config.unprotected.contains(&Listener::Nbd);
     let limit = Arc::new(RateLimit::new());
     while !engine.signals.is_draining() {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 // Small requests wait for nothing; if the option is refused, the connection works all the same.
                 let _ = stream.set_nodelay(true);
+                let entry: Entry = Entry {
+                    tls: tls.policy(),
+                    needs_certificate: !is_trusted && !is_own_user(&stream),
+                };
                 let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
                 start(
                     &engine,
                     &limit,
                     stream,
                     Source::Network(remote, machine),
-                    tls.policy(),
+                    entry,
                     super::hand_over_tcp,
                 );
             }
@@ -120,7 +148,7 @@ async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
                     &limit,
                     stream,
                     Source::Socket,
-                    TlsPolicy::Off,
+                    Entry::ADMITTED,
                     super::hand_over_unix,
                 );
             }
@@ -157,7 +185,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     limit: &Arc<RateLimit>,
     stream: S,
     remote: Source,
-    policy: TlsPolicy,
+    entry: Entry,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) {
     let Some(counted) = Negotiating::begin(engine) else {
@@ -171,7 +199,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     };
     let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
     spawn_boxed(async move {
-        if let Err(problem) = serve_one(&engine, stream, remote, policy, hand_over).await {
+        if let Err(problem) = serve_one(&engine, stream, remote, entry, hand_over).await {
             report(&engine.metrics, &limit, remote, &problem);
         }
         drop(counted);
@@ -194,12 +222,12 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     engine: &Arc<Engine>,
     mut stream: S,
     remote: Source,
-    policy: TlsPolicy,
+    entry: Entry,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) -> Result<(), String> {
-    let mut session = Session::new(policy);
+    let mut session = Session::new(entry.tls);
     let mut lookups = Lookups::new(engine, remote);
-    let negotiation = negotiate(&mut stream, &mut session, &mut lookups).await;
+    let negotiation = negotiate(&mut stream, &mut session, &mut lookups, entry.needs_certificate).await;
     negotiation.map_err(|error| error.to_string())?;
     let Some(info) = session.export().cloned() else {
         return match session.close_reason() {
@@ -216,6 +244,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     session: &mut Session,
     lookups: &mut Lookups<'_>,
+    needs_certificate: bool,
 ) -> std::io::Result<()> {
     let mut deadline = Instant::now() + NEGOTIATION_TIMEOUT;
     // What the client sent while it waited for an answer.
@@ -223,9 +252,10 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     let mut output = Vec::new();
     loop {
         let asked = Instant::now();
-        lookups.identity = session
-            .client_certificate()
-            .and_then(|certificate| Identity::of(certificate).ok());
+        if needs_certificate && session.client_certificate().is_none() {
+            refuse(session);
+        }
+        lookups.identity = session.client_certificate().and_then(|own| Identity::of(own).ok());
         match session.question().cloned() {
             Some(Question::List) => {
                 let exports = while_there(stream, &mut ahead, lookups.list()).await?;
@@ -282,6 +312,16 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
                     "the negotiation wants nothing and is not finished",
                 ));
             }
+        }
+    }
+}
+
+/// Answers all that a client without authority has asked. One answer may bring up a question that it has sent ahead.
+fn refuse(session: &mut Session) {
+    while let Some(question) = session.question() {
+        match question {
+            Question::List => session.answer_list(&[]),
+            Question::Lookup(_) => session.answer_lookup(Err(LookupRefusal::Refused(UNKNOWN_USER.to_owned()))),
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod freezes;
 mod gateways;
 mod hints;
 mod locks;
+pub mod nbd_tls;
 mod observer;
 pub mod openings;
 mod own_identity;
@@ -82,6 +83,8 @@ pub struct Engine {
     pub credentials: Option<Arc<Credentials>>,
     /// Makes certificates for others; none without the authority's key.
     pub issuer: Option<Arc<Issuer>>,
+    /// What it shows to NBD clients; set once it listens for them on TCP.
+    pub(crate) nbd_tls: std::sync::OnceLock<nbd_tls::NbdTls>,
     /// What others dial.
     pub addresses: Addresses,
     /// Its disks.
@@ -163,6 +166,7 @@ impl Engine {
                 Some(Arc::new(Issuer::new(tls.paths.authority.clone(), key)))
             }),
             config,
+            nbd_tls: std::sync::OnceLock::new(),
             addresses,
             disks,
             meta,

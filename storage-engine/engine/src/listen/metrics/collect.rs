@@ -18,6 +18,7 @@ use crate::keys::TokenEnd;
 use crate::metrics::Metrics;
 use crate::metrics::VolumeSpace;
 use crate::state::Engine;
+use crate::state::nbd_tls::NbdTls;
 
 /// Gathers from the engine while it lives.
 pub(super) struct EngineCollector {
@@ -70,13 +71,18 @@ fn stages(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 
 /// When the engine's certificate ends, so that somebody is woken before it does.
 fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-    let Some(credentials) = &engine.credentials else {
+    let own: Option<i64> = engine.credentials.as_ref().map(|own| own.current().ends_unix_s);
+    let for_nbd: Option<i64> = engine.nbd_tls.get().and_then(NbdTls::ends_unix_s);
+    if own.or(for_nbd).is_none() {
         return Ok(());
-    };
+    }
     let name = "cairn_certificate_ends_timestamp_seconds";
-    let help = "Expiry of the engine's certificate, as Unix time";
-    let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    ConstGauge::new(credentials.current().ends_unix_s).encode(metric)
+    let help = "Expiry of the engine's certificate, as Unix time; with the label listener, of that for NBD clients";
+    let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    if let Some(ends) = for_nbd {
+        ConstGauge::new(ends).encode(metric.encode_family(&[("listener", "nbd")])?)?;
+    }
+    own.map_or(Ok(()), |ends| ConstGauge::new(ends).encode(metric))
 }
 
 type ReadVolume = fn(&VolumeSpace) -> u64;
