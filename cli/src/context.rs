@@ -36,6 +36,18 @@ pub(crate) fn remember_engines(global: &GlobalArgs, engines: &[String]) {
     }
 }
 
+/// Every command warns, since one that runs from cron may be all that uses a login.
+fn warn_of_expiry(engines: &Engines) {
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    if let Some(when) = engines.login_ends_in_s().map(cairn_client::words::expiry) {
+        WARNING.call_once(|| {
+            remark(&format!(
+                "warning: the certificate of your login {when}: see `cairn runbook LoginEnds`"
+            ));
+        });
+    }
+}
+
 impl Context {
     /// Of the context that is named, else of that to which the engines belong that are named, else of the current one.
     pub(crate) fn new(global: &GlobalArgs) -> Result<Self, CliError> {
@@ -49,10 +61,12 @@ impl Context {
             Some(context) if named.is_empty() => context.engines.clone(),
             _ => global.engines_or_default(),
         };
+        let engines: Engines = progress::engines(addresses, global.timeout)
+            .known_by(credentials)
+            .on_behalf_of(global.on_behalf_of.as_deref());
+        warn_of_expiry(&engines);
         Ok(Self {
-            engines: progress::engines(addresses, global.timeout)
-                .known_by(credentials)
-                .on_behalf_of(global.on_behalf_of.as_deref()),
+            engines,
             output: Output(global.output),
             claims_in: global.claims_in.clone(),
         })

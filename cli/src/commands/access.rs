@@ -206,13 +206,17 @@ pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), C
 /// `cairn context list`.
 pub(crate) fn list(output: Output) -> Result<(), CliError> {
     let known = Contexts::load(&contexts::path()?)?;
-    let view = |(name, record): (&String, &ContextRecord)| ContextView {
-        name: name.clone(),
-        current: known.current.as_ref() == Some(name),
-        engines: record.engines.clone(),
-        identity: contexts::credentials(&record.identity)
-            .map(|credentials| credentials.current().identity.to_string())
-            .ok(),
+    let view = |(name, record): (&String, &ContextRecord)| {
+        let own = contexts::credentials(&record.identity)
+            .ok()
+            .map(|credentials| credentials.current());
+        ContextView {
+            name: name.clone(),
+            current: known.current.as_ref() == Some(name),
+            engines: record.engines.clone(),
+            identity: own.as_ref().map(|own| own.identity.to_string()),
+            expires_unix_s: own.map(|own| own.ends_unix_s),
+        }
     };
     output.show(&ContextListView {
         contexts: known.contexts.iter().map(view).collect(),

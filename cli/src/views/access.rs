@@ -1,5 +1,6 @@
 //! Certificate authorities, certificates, tokens and the user's contexts.
 
+use jiff::Timestamp;
 use serde::Serialize;
 
 use super::table::{Column, layout};
@@ -106,6 +107,8 @@ pub struct ContextView {
     pub engines: Vec<String>,
     /// Who the user is there, if his certificate can be read.
     pub identity: Option<String>,
+    /// When that certificate expires.
+    pub expires_unix_s: Option<i64>,
 }
 
 /// All of them.
@@ -124,13 +127,16 @@ impl View for ContextListView {
             Column::Words("CONTEXT"),
             Column::Words("CURRENT"),
             Column::Words("IDENTITY"),
+            Column::Words("EXPIRES"),
             Column::Words("ENGINES"),
         ];
         let row = |context: &ContextView| {
+            let end: Option<Timestamp> = context.expires_unix_s.and_then(|end| Timestamp::from_second(end).ok());
             vec![
                 context.name.clone(),
                 if context.current { "yes" } else { "-" }.to_owned(),
                 or_nothing(context.identity.as_deref()),
+                or_nothing(end.map(|end| end.strftime("%F").to_string()).as_deref()),
                 context.engines.join(", "),
             ]
         };

@@ -121,6 +121,11 @@ impl Engines {
         self
     }
 
+    /// The seconds until the caller's certificate expires, if that is soon or past.
+    pub fn login_ends_in_s(&self) -> Option<i64> {
+        self.connector.ends_soon_in_s()
+    }
+
     /// Shows people what is being waited for: `begin` is called at the start of each wait.
     #[must_use]
     pub fn shown_by(mut self, begin: fn() -> Box<dyn Waiting>) -> Self {

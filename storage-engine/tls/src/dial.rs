@@ -45,6 +45,11 @@ impl Connector {
         Some(dates::own(current.begins_unix_s, current.ends_unix_s))
     }
 
+    /// [How soon](crate::Validity::ends_soon_in_s) the own certificate ends, if there is one.
+    pub fn ends_soon_in_s(&self) -> Option<i64> {
+        self.credentials.as_ref()?.current().validity().ends_soon_in_s()
+    }
+
     async fn connect(self, host: String, port: u16) -> io::Result<Stream> {
         let stream = dial(&host, port).await?;
         let Some(credentials) = self.credentials else {

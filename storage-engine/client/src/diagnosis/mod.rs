@@ -74,6 +74,13 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
         }
     }
     reported(&mut found, seen);
+    if let Some(in_s) = seen.login_ends_in_s {
+        found.add(
+            "LoginEnds",
+            format!("The certificate of your login {}", crate::words::expiry(in_s)),
+            &[],
+        );
+    }
     // Another problem is the likely cause.
     if seen.is_partial && found.0.is_empty() {
         let sentence: &str = "The engines did not answer every request, so there may be problems that are not shown";

@@ -21,6 +21,8 @@ pub struct Observation {
     pub tenants: Vec<api::Tenant>,
     /// Whether a call has failed that the engines should have answered.
     pub is_partial: bool,
+    /// The seconds until the observer's own certificate expires, if that is soon.
+    pub login_ends_in_s: Option<i64>,
     /// The observer's time, with which workers' deadlines are compared.
     pub unix_s: u64,
 }
@@ -37,6 +39,7 @@ impl Observation {
         let mut seen: Self = Self {
             cluster,
             engines: activity.engines,
+            login_ends_in_s: engines.login_ends_in_s(),
             unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
             ..Self::default()
         };
