@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::control::{CreateJoinTokenRequest, GetClusterRequest, GetNodeRequest};
 use cairn_client::Engines;
-use cairn_tls::{Authority, AuthorityError, Identity, JoinToken, NoToken, Paths};
+use cairn_tls::{Authority, AuthorityError, Identity, JoinToken, NoToken, Paths, pem};
 use tonic::Response;
 
 use crate::args::{AuthorityCreateArgs, AuthorityIssueArgs, AuthorityTokenArgs, ContextUseArgs, GlobalArgs, LoginArgs};
@@ -67,12 +67,20 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
     let issued = authority
         .issue_at(&identity, args.days, &args.host)
         .map_err(|error| refuse(&error))?;
-    let written = Paths::in_folder(&args.to).write(&issued.certificate, &issued.key, authority.certificate());
+    let paths: Paths = Paths::in_folder(&args.to);
+    // During a rotation, peers still show certificates of the other CA.
+    let trusted: String = match paths.authority.exists() {
+        true => pem::text(&paths.authority).map_err(|error| CliError::failed(error.to_string(), ""))?,
+        false => String::new(),
+    };
+    let (bundle, other_authorities): (String, usize) = authority.beside(&trusted);
+    let written = paths.write(&issued.certificate, &issued.key, &bundle);
     written.map_err(|error| CliError::failed(error.to_string(), ""))?;
     output.show(&IssuedView {
         identity: identity.to_string(),
         folder: args.to.display().to_string(),
         days: args.days,
+        other_authorities,
     })
 }
 

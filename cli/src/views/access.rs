@@ -35,12 +35,23 @@ pub struct IssuedView {
     pub folder: String,
     /// For how long it holds.
     pub days: u32,
+    /// How many other CAs the folder trusted, and still does.
+    pub other_authorities: usize,
 }
 
 impl View for IssuedView {
     fn table(&self) -> String {
-        let Self { identity, folder, days } = self;
-        format!("{folder} contains a certificate, valid for {days} days, for {identity}.")
+        let Self {
+            identity,
+            folder,
+            days,
+            other_authorities,
+        } = self;
+        let others: String = match *other_authorities {
+            0 => String::new(),
+            others => format!(" Its authority.pem still trusts {}.", super::count(others, "other CA")),
+        };
+        format!("{folder} contains a certificate, valid for {days} days, for {identity}.{others}")
     }
 }
 

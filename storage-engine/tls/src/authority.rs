@@ -185,6 +185,18 @@ impl Authority {
         &self.certificate
     }
 
+    /// Its certificates and those of `bundle` that it lacks, as PEM, and how many those are.
+    pub fn beside(&self, bundle: &str) -> (String, usize) {
+        const END: &str = "-----END CERTIFICATE-----";
+        let own: Vec<CertificateDer<'static>> = self::bundle(&self.certificate).collect();
+        let is_other = |section: &&str| self::bundle(section).any(|one| !own.contains(&one));
+        let others: Vec<&str> = bundle.split_inclusive(END).filter(is_other).map(str::trim).collect();
+        (
+            [&[self.certificate.trim_end()], &others[..], &[""]].concat().join("\n"),
+            others.len(),
+        )
+    }
+
     /// The certificate of its key, without the rest of the bundle.
     pub(crate) fn own(&self) -> &CertificateDer<'static> {
         &self.own
@@ -299,6 +311,15 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 86_400;
+
+    #[test]
+    fn other_authorities_stay_in_a_bundle_and_none_is_repeated() {
+        let [(old, _), (new, _)] = ["prod"; 2].map(|cluster| Authority::create(cluster).unwrap());
+        assert_eq!(new.beside(""), (new.certificate().to_owned(), 0));
+        let both = (new.certificate().to_owned() + old.certificate(), 1);
+        assert_eq!(new.beside(old.certificate()), both);
+        assert_eq!(new.beside(&both.0), both);
+    }
 
     #[test]
     fn what_a_certificate_is_worth_depends_on_a_clock_that_can_be_right() {
