@@ -43,7 +43,11 @@ pub fn problems(config: &Config) -> Vec<String> {
 pub fn warnings(config: &Config) -> Vec<String> {
     let portal = config.portal_address().err();
     let portal: Option<String> = portal.map(|error| format!("this engine would serve no iSCSI: {error}"));
-    portal.into_iter().chain(foreign_certificate(config)).collect()
+    portal
+        .into_iter()
+        .chain(foreign_certificate(config))
+        .chain(config.name_warning())
+        .collect()
 }
 
 /// Peers link only to the engine that a certificate names. An engine without peers works all the same.

@@ -305,6 +305,13 @@ fn assemble(
     if stored != Some(identity) {
         identity::save(&config.data_dir, &identity)?;
     }
+    if let Some(warning) = config.name_warning() {
+        tracing::warn!("{warning}");
+    }
+    // A full filesystem must not keep volumes from being served.
+    if let Err(error) = config.store_name() {
+        tracing::warn!(%error, "cannot store the node's name");
+    }
     certificate::look(&config);
     let credentials = match &config.tls {
         Some(tls) => Some(Arc::new(Credentials::load(tls.paths.clone())?)),

@@ -49,11 +49,9 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     }
     let disk_defaults: DiskDefaults = DiskDefaults::default().with("disk_defaults", &file.disk_defaults)?;
     let config = Config {
-        tls: file
-            .tls
-            .map(|tls| certificates(tls, &name))
-            .or_else(|| Some(ClusterTls::own(&data_dir)).filter(|own| own.paths.certificate.exists())),
+        tls: own_certificates(file.tls, &data_dir, &name),
         name,
+        refused_name: None,
         host: file.host,
         audit: super::audit::check(file.audit, &data_dir)?,
         data_dir,
@@ -96,6 +94,16 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     };
     check_ports(&config)?;
     Ok(config)
+}
+
+/// Those of `[tls]`, or else those that the engine manages itself, if it has any.
+pub(super) fn own_certificates(
+    file: Option<FileCredentials>,
+    data_dir: &std::path::Path,
+    name: &str,
+) -> Option<ClusterTls> {
+    file.map(|tls| certificates(tls, name))
+        .or_else(|| Some(ClusterTls::own(data_dir)).filter(|own| own.paths.certificate.exists()))
 }
 
 /// One file can serve all nodes: `{name}` stands for the node's name.

@@ -10,6 +10,7 @@ mod check;
 mod disks;
 mod encryption;
 mod file;
+mod name;
 mod network;
 mod planner;
 mod value;
@@ -42,6 +43,8 @@ pub const COMMENTED_DEFAULT: &str = include_str!("default.toml");
 pub struct Config {
     /// The node's name.
     pub name: String,
+    /// Another name that it was given, and has not taken.
+    pub refused_name: Option<String>,
     /// The host part of all addresses that others are told, instead of what is written there.
     pub host: Option<String>,
     /// Where sled and the node's identity live.
@@ -355,8 +358,13 @@ impl Config {
             advice: advice::advice(text, &source),
             source: Box::new(source),
         })?;
+        let written: Option<String> = file.name.clone();
         file.apply(overrides);
-        let config = check::check(file)?;
+        let refused_name: Option<String> = name::settle(&mut file, written.as_deref(), overrides)?;
+        let config = Config {
+            refused_name,
+            ..check::check(file)?
+        };
         if !overrides.is_enrolling {
             network::check_network(&config)?;
         }
