@@ -227,7 +227,7 @@ impl Group {
         }
         self.reach.answers += 1;
         let is_due: bool = self.reach.answers >= ANSWERS_MIN && context.now >= self.reach.next_transfer;
-        // Each new leader waits anew for a holder that is gone, so these transfers could keep its successor out.
+        // Each new leader restarts the timeout of a holder that is gone, so these transfers could keep its successor out.
         if !is_due || self.answers_in_time(context, sake) || self.waits_for_holder(context) {
             return;
         }

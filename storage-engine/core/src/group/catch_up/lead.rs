@@ -188,7 +188,7 @@ impl Group {
             return;
         }
         self.leave_round(to);
-        if self.is_paused(context, to) || self.is_set_aside(to) || self.is_set_aside(self.replica) {
+        if self.is_paused(context, to) || self.is_set_aside(to) || self.is_itself_set_aside() {
             return;
         }
         let index = LogIndex(message.get_snapshot().get_metadata().index);

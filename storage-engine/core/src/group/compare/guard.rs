@@ -177,7 +177,7 @@ impl Group {
         if self.comparing.finding.is_some() {
             self.report_difference(context);
         }
-        if self.is_set_aside(self.replica) && !self.is_transferring() {
+        if self.is_itself_set_aside() && !self.is_transferring() {
             // The finder is known to have the version in use. Another successor may merely not have been compared yet.
             let finder: Option<ReplicaId> = self.finding().and_then(|own| own.by);
             if !finder.is_some_and(|to| self.is_live(context, to) && self.transfer(context, to)) {

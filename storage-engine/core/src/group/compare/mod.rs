@@ -159,7 +159,7 @@ impl Group {
         }
         if self.compares(context) {
             self.tick_round(context);
-        } else if self.is_set_aside(self.replica) || !self.is_compared(context) {
+        } else if self.is_itself_set_aside() || !self.is_compared(context) {
             self.end_comparisons(context, &CommandError::Busy("the replicas cannot be compared now"));
         }
     }

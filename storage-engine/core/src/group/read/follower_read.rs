@@ -65,7 +65,7 @@ impl Group {
             _ => return false,
         };
         let lacks_data: bool = self.map.is_witness() && !mutated!(context.seeded, WitnessServesReads);
-        let may_differ: bool = self.is_set_aside(self.replica) || self.awaits_findings(context);
+        let may_differ: bool = self.is_itself_set_aside() || self.awaits_findings(context);
         if self.is_leader() || lacks_data || may_differ || self.map.snapshot(snapshot).is_none() {
             return false;
         }
