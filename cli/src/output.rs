@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use cairn_client::words::printable_lines;
+
 use crate::args::OutputFormat;
 use crate::error::CliError;
 use crate::views::View;
@@ -14,7 +16,8 @@ impl Output {
     /// Prints a result.
     pub(crate) fn show(self, view: &impl View) -> Result<(), CliError> {
         let text = match self.0 {
-            OutputFormat::Table | OutputFormat::Csv => view.table(),
+            OutputFormat::Table => printable_lines(&view.table()),
+            OutputFormat::Csv => view.table(),
             OutputFormat::Json => serde_json::to_string_pretty(view)
                 .map_err(|error| CliError::failed(format!("the result could not be written as JSON: {error}"), ""))?,
         };
@@ -41,7 +44,7 @@ impl Output {
 
 /// Writes a line to stderr. A closed stderr is nobody's loss.
 pub(crate) fn remark(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", printable_lines(line));
 }
 
 pub(crate) fn to_stdout(text: &str) -> Result<(), CliError> {

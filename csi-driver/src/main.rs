@@ -104,7 +104,7 @@ fn main() -> ExitCode {
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
-        .with_writer(std::io::stderr);
+        .with_writer(cairn_telemetry::log_writer);
     let sent = traces.as_ref().ok().and_then(Option::as_ref).map(Traces::layer);
     tracing_subscriber::registry()
         .with(sent)

@@ -113,7 +113,7 @@ fn main() -> anyhow::Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env();
     tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| "info".into()))
-        .with_writer(std::io::stderr)
+        .with_writer(cairn_telemetry::log_writer)
         .with_ansi(false)
         .init();
     match Arguments::parse().command {

@@ -1,5 +1,6 @@
 //! Aligned columns without lines: easy on the eye, and `awk` can read them too.
 
+use cairn_client::words::printable;
 use comfy_table::presets;
 use comfy_table::{CellAlignment, Table};
 
@@ -18,7 +19,7 @@ pub(super) fn layout(columns: &[Column], rows: Vec<Vec<String>>) -> String {
     table.set_header(columns.iter().map(|column| match column {
         Column::Words(name) | Column::Number(name) => *name,
     }));
-    table.add_rows(rows);
+    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(|cell| printable(&cell))));
     for (index, column) in columns.iter().enumerate() {
         if let Some(made) = table.column_mut(index) {
             made.set_padding((0, 2));
@@ -35,7 +36,7 @@ pub(super) fn properties(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
     let lines: Vec<String> = pairs
         .iter()
-        .map(|(key, value)| format!("{:<width$}  {value}", format!("{key}:"), width = width + 1))
+        .map(|(key, value)| format!("{:<width$}  {}", format!("{key}:"), printable(value), width = width + 1))
         .collect();
     trim_lines(&lines.join("\n"))
 }
@@ -59,6 +60,16 @@ mod tests {
             layout(&columns, rows),
             "NAME           SIZE  STATE\na            10 GiB  ready\nlonger-name   4 KiB  -"
         );
+    }
+
+    #[test]
+    fn a_cell_has_no_control_characters() {
+        let (text, shown) = ("a\u{1b}[2J\nb".to_owned(), "a\u{fffd}[2J\u{fffd}b");
+        assert_eq!(
+            layout(&[Column::Words("PATH")], vec![vec![text.clone()]]),
+            format!("PATH\n{shown}")
+        );
+        assert_eq!(properties(&[("Path", text)]), format!("Path:  {shown}"));
     }
 
     #[test]

@@ -68,11 +68,12 @@ pub const fn exit_code(kind: Kind) -> u8 {
 
 /// The lines for stderr.
 pub fn report(error: &Failure) -> String {
-    if error.remedy.is_empty() {
+    let text: String = if error.remedy.is_empty() {
         format!("error: {}", error.what)
     } else {
         format!("error: {}\n  try: {}", error.what, error.remedy)
-    }
+    };
+    crate::words::printable_lines(&text)
 }
 
 impl Failure {

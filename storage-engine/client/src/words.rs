@@ -26,6 +26,11 @@ pub fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }
 
+/// The same for text that may have several lines.
+pub fn printable_lines(text: &str) -> String {
+    Vec::from_iter(text.split('\n').map(printable)).join("\n")
+}
+
 /// NAMESPACE/NAME of the PVC that has a volume, or had it last.
 pub fn claim_of(volume: &Volume) -> Option<String> {
     volume.labels.get(CLAIM).map(|claim| printable(claim))

@@ -48,6 +48,7 @@ pub mod relay;
 mod sockets;
 pub mod state;
 mod tasks;
+mod text;
 
 #[cfg(test)]
 mod fakes;

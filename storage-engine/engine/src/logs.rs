@@ -18,7 +18,7 @@ pub fn start(config: &LogConfig) -> Option<Traces> {
         .level
         .parse()
         .unwrap_or_else(|_| Targets::new().with_default(tracing_subscriber::filter::LevelFilter::INFO));
-    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let layer = tracing_subscriber::fmt::layer().with_writer(cairn_telemetry::log_writer);
     let layer = match config.format {
         LogFormat::Human => layer.with_target(false).with_ansi(false).boxed(),
         LogFormat::Json => layer.json().flatten_event(true).boxed(),

@@ -1,3 +1,5 @@
+//! What programs tell about themselves: logs and traces.
+//!
 //! Distributed tracing with OpenTelemetry. A call from one Cairn process to another joins the trace of the call that the first is serving.
 //! The context travels in the `traceparent` header of W3C Trace Context, which other programs send too.
 //!
@@ -5,6 +7,8 @@
 //! are created or sent.
 #![forbid(unsafe_code)]
 
+mod log;
 mod traces;
 
+pub use log::log_writer;
 pub use traces::{Traces, answered, answering, asking};

@@ -33,7 +33,7 @@ pub(crate) fn run_copy(global: &GlobalArgs, command: &CopyCommand) -> Result<(),
 /// A worker only logs the failures that do not stop it.
 fn log_warnings() {
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(cairn_telemetry::log_writer)
         .with_ansi(false)
         .with_target(false);
     let own: Targets = Targets::new().with_target("cairn_backup", LevelFilter::WARN);

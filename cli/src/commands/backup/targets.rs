@@ -124,7 +124,8 @@ fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
         }
         StoreKind::Dir => {}
     }
-    let path: Option<PathBuf> = absolute(&args.place).ok().filter(|_| !args.place.contains("://"));
+    let is_path: bool = !args.place.contains("://") && !args.place.contains(char::is_control);
+    let path: Option<PathBuf> = absolute(&args.place).ok().filter(|_| is_path);
     let path: PathBuf = path.ok_or_else(|| {
         refuse(
             format!("'{}' is not a directory", args.place),

@@ -125,6 +125,7 @@ fn message(view: &Catalogue, mut device: Device) -> api::Device {
 
 /// Makes a device, or a file, a disk of this engine.
 pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> Result<api::Disk, Status> {
+    crate::text::require_plain("path", &request.path)?;
     let pool = pool_or_default(request.pool.clone());
     if !is_pool_name(&pool) {
         return Err(Status::invalid_argument(format!("pool is '{pool}': {POOL_RULE}")));

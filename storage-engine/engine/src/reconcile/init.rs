@@ -65,6 +65,7 @@ fn plan(request: &api::InitClusterRequest) -> Result<FoundingPlan, Status> {
             "cluster_id is the nil UUID: choose a random one",
         ));
     }
+    crate::text::require_plain("cluster_name", &request.cluster_name)?;
     if !(1..=CLUSTER_NAME_BYTES_MAX).contains(&request.cluster_name.len()) {
         let rule = format!(
             "cluster_name is '{}': write 1 to {CLUSTER_NAME_BYTES_MAX} bytes",
