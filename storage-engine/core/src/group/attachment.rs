@@ -174,13 +174,17 @@ impl Group {
     }
 
     fn is_holder_alive(&self, context: &DiskContext) -> bool {
+        // Only the catalogue ends a shared attachment, which may have no connection for days.
+        term_of(self.attachment.holder).is_some() || self.is_holder_heard(context)
+    }
+
+    /// Whether the holder's last request or keep-alive is within its timeout.
+    pub(super) fn is_holder_heard(&self, context: &DiskContext) -> bool {
         let disk: DiskId = match self.attachment.holder_at {
             Some(Origin::Peer(disk, _)) => disk,
             _ => context.config.disk,
         };
-        // Only the catalogue ends a shared attachment, which may have no connection for days.
-        term_of(self.attachment.holder).is_some()
-            || !context.is_overdue(disk, self.attachment.holder_heard, context.config.timing.holder_timeout)
+        !context.is_overdue(disk, self.attachment.holder_heard, context.config.timing.holder_timeout)
     }
 
     /// Whether the holder has been silent since this replica leads, and a successor may not have had its chance yet.

@@ -10,6 +10,10 @@
 //!   follower that gets an answer requests leadership, and is granted it after several such answers. A voter that is
 //!   down, paused or hung answers nobody, so nothing moves.
 //!
+//! A witness serves nobody, and the data replica behind it lacks entries, so neither can be granted leadership. If both cases hold at
+//! once, and the volume's holder is not heard, the leader steps down and abstains instead. The witness then has the longest log, leads
+//! as after a failure, and hands over to the voter that it had probed, for as long as that answers.
+//!
 //! It may be that no replica reaches everybody. To limit flapping, each replica backs off exponentially between
 //! transfers, and one that was granted leadership this way does not yield it to the volume's client for a while. A
 //! request alone does not have that effect, since most node restarts cause one.
@@ -77,6 +81,8 @@ pub(super) struct Reach {
     abstains_until: Timestamp,
     /// The last entry for which this replica has stepped down.
     left_entry: LogIndex,
+    /// The last voter that has answered this replica's probe for a leader that did not reach it, and when.
+    probed: Option<(ReplicaId, Timestamp)>,
 }
 
 impl Reach {
@@ -193,7 +199,10 @@ impl Group {
                 self.asked_to_yield(context, wire.from, about);
             }
             RaftKind::Unreachable if wire.reject || context.latency.is_stalled(context.now) => {}
-            RaftKind::Unreachable if about == wire.from => self.ask_to_lead(context, about),
+            RaftKind::Unreachable if about == wire.from => {
+                self.reach.probed = Some((about, context.now));
+                self.ask_to_lead(context, about);
+            }
             RaftKind::Unreachable if about == self.replica => self.send_about(context, Note::Probe, wire.from, about),
             RaftKind::Unreachable => self.send_about(context, Note::Probe, about, about),
             RaftKind::TransferLeader => {}
@@ -204,8 +213,11 @@ impl Group {
 
     /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
     pub(super) fn ask_to_lead(&mut self, context: &mut DiskContext, sake: ReplicaId) {
-        let is_able: bool =
-            !self.map.is_witness() && !context.directives.is_draining() && !context.latency.is_stalled(context.now);
+        let is_recent = |(_, at): (ReplicaId, Timestamp)| context.now.since(at) < PROBE_PAUSE * 2;
+        let can_pass_on: bool = sake.get() == 0 && self.reach.probed.is_some_and(is_recent);
+        let is_able: bool = (!self.map.is_witness() || can_pass_on)
+            && !context.directives.is_draining()
+            && !context.latency.is_stalled(context.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.replica)
             && is_able
             && context.now >= self.reach.next_request
@@ -218,6 +230,9 @@ impl Group {
     fn asked_to_yield(&mut self, context: &mut DiskContext, to: ReplicaId, sake: ReplicaId) {
         if !self.is_leader() || !self.is_live(context, to) {
             return;
+        }
+        if self.members.applied().is_witness(to) {
+            return self.yield_through_witness(context, to);
         }
         if sake.get() == 0 {
             if context.now >= self.reach.next_transfer && self.grant(context, to) {
@@ -239,6 +254,30 @@ impl Group {
         } else if self.succession.is_willing(to) && self.grant(context, to) {
             tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
         }
+    }
+
+    /// A witness reaches a gateway and a data voter, and this leader reaches neither.
+    fn yield_through_witness(&mut self, context: &mut DiskContext, witness: ReplicaId) {
+        let is_data = |voter: &ReplicaId| !self.members.applied().is_witness(*voter);
+        let has_successor: bool = self
+            .other_voters()
+            .filter(is_data)
+            .any(|voter| self.answers_in_time(context, voter));
+        if has_successor || context.now < self.reach.next_transfer || self.is_holder_heard(context) {
+            return;
+        }
+        tracing::warn!(group = %self.spec.group, "this leader reaches neither a gateway nor the other replica: stepping down");
+        self.reach.back_off(context.now);
+        self.send_about(context, Note::Grant, witness, witness);
+        self.reach.abstains_until = context.now.after(BLOCKED_FOR);
+        self.step_down();
+    }
+
+    /// On a witness that leads: the voter for whose sake the last leader has stepped down.
+    pub(super) fn awaited_successor(&self, context: &DiskContext) -> Option<ReplicaId> {
+        let (voter, _) = self.reach.probed.filter(|_| self.reach.is_pinned(context.now))?;
+        (self.members.applied().is_voter(voter) && self.is_live(context, voter) && !self.is_set_aside(voter))
+            .then_some(voter)
     }
 
     /// Hands leadership to a follower that asked for it; true if the attempt was started.

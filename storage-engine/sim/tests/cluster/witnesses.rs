@@ -263,3 +263,42 @@ fn a_witness_reports_the_space_that_trims_take_and_frees_it() {
     cluster.run(Duration::from_secs(10));
     assert_eq!(cluster.status(WITNESS, VOLUME).witness_index_blocks, 0);
 }
+
+/// A volume that is led on node 0, which cannot exchange anything with the other replica on node 1.
+fn with_broken_link() -> (Cluster, GroupSpec) {
+    let mut cluster: Cluster = cluster();
+    let spec: GroupSpec = create(&mut cluster, VOLUME, [0, 1, WITNESS], None);
+    write(&mut cluster, 0, &spec, 0..1, 1);
+    assert_eq!(cluster.leader(VOLUME), Some(0));
+    cluster.block(0, 1);
+    cluster.block(1, 0);
+    (cluster, spec)
+}
+
+#[test]
+fn a_client_beyond_a_broken_link_is_served_with_the_writes_that_its_replica_missed() {
+    let (mut cluster, spec) = with_broken_link();
+    for (byte, (from, to)) in (2..).zip([(0, 1), (1, 0)]) {
+        write(&mut cluster, from, &spec, 0..CHUNKS, byte);
+        cluster.run(Duration::from_secs(30));
+        let device: DeviceId = cluster.open(to, &spec);
+        let reply = cluster.call_within(to, device, write_op(0, 9), Duration::from_secs(30));
+        assert_eq!(reply, Some(Ok(BlockReply::Done)), "on node {to}");
+        cluster.close(to, device);
+        assert_eq!(cluster.leader(VOLUME), Some(to));
+        check(&mut cluster, to, &spec, 1..CHUNKS, byte);
+    }
+}
+
+#[test]
+fn a_reader_beyond_a_broken_link_does_not_take_the_volume_from_its_writer() {
+    let (mut cluster, spec) = with_broken_link();
+    let (writer, reader): (DeviceId, DeviceId) = (cluster.open(0, &spec), cluster.open(1, &spec));
+    cluster.submit(1, reader, read_op(0));
+    for _ in 0..30 {
+        let reply = cluster.call_within(0, writer, write_op(1, 2), Duration::from_secs(1));
+        assert_eq!(reply, Some(Ok(BlockReply::Done)));
+        cluster.run(Duration::from_secs(1));
+        assert_eq!(cluster.leader(VOLUME), Some(0));
+    }
+}

@@ -20,7 +20,7 @@ mod watch;
 
 use std::time::Duration;
 
-use cairn_api::ids::{LogIndex, Term};
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{RaftKind, RaftMessage};
 
@@ -159,7 +159,8 @@ impl Group {
             return;
         };
         self.node.mut_store().truncate_front(mirrored.index.get());
-        if let Some(successor) = self.successor(context).filter(|_| !self.is_transferring()) {
+        let successor: Option<ReplicaId> = self.awaited_successor(context).or_else(|| self.successor(context));
+        if let Some(successor) = successor.filter(|_| !self.is_transferring()) {
             self.transfer(context, successor);
         }
     }
