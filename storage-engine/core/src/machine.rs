@@ -127,6 +127,13 @@ pub struct Core {
     phase: Phase,
 }
 
+/// Whether a corrupt block of any group could be repaired from another replica.
+fn is_replicated(groups: &BTreeMap<GroupId, Group>) -> bool {
+    groups
+        .values()
+        .all(|group| group.membership().data_voters().count() > 1)
+}
+
 impl Core {
     /// A core that has not read its disk yet.
     pub fn new(config: CoreConfig) -> Self {
@@ -638,8 +645,7 @@ impl Running {
             self.tick_lost();
             self.tick_links();
             self.context.tick_repairs();
-            self.context
-                .tick_quarantine(|| self.groups.values().all(|group| group.membership().voters.len() > 1));
+            self.context.tick_quarantine(|| is_replicated(&self.groups));
             self.scrub.superblocks.tick(&mut self.context);
             let groups = &self.groups;
             self.context

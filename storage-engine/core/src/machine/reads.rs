@@ -32,7 +32,7 @@ impl Running {
             return self.collector.read(context, &mut self.groups, read, result);
         }
         if let ReadPurpose::WriteBack { write } = purpose {
-            return context.read_back(write, &result);
+            return context.read_back(write, &result, || super::is_replicated(&self.groups));
         }
         if let ReadPurpose::DiscardedPages { serial } = purpose {
             return context.discarded_read(serial, result);

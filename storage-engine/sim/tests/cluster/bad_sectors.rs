@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
+use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{Command, CommandReply, DamageCounts, DeviceId, GroupSpec, ScrubReport, ScrubRequest};
 use cairn_history::rng::Rng;
@@ -273,4 +274,35 @@ fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
         }
     }
     assert!(crashes_in_quarantine > 3, "{crashes_in_quarantine}");
+}
+
+/// A lifted quarantine takes no segment for an hour, as one does on a disk that is down to its last free segments.
+#[test]
+fn a_bad_segment_that_cannot_be_quarantined_is_not_reused_beside_a_sole_replica() {
+    const BLOCKS: u64 = 15_104;
+    let (mut cluster, _, device) = on_small_disks(3, BLOCKS);
+    let geometry = cluster.nodes[0].config.geometry;
+    for segment in 10..30 {
+        cluster.nodes[0]
+            .disk
+            .spoil(geometry.segment_end(segment) - 300 * BLOCK_BYTES);
+    }
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    let scan: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
+    run_pass(&mut cluster, 0, scan);
+    assert_eq!(cluster.space_of(0).dead, 20);
+    let is_lifted: bool = (0..BLOCKS).step_by(64).any(|lba| {
+        let (offset, data): (u64, Bytes) = (lba * BLOCK_BYTES, vec![6; 64 << 12].into());
+        cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100));
+        cluster.space_of(0).dead < 20
+    });
+    assert!(is_lifted, "{}", cluster.describe_space());
+    let sole: GroupSpec = cluster.spec_on(GroupId(9), 8, &[0]);
+    cluster.create(&sole);
+    cluster.command(0, Command::Scrub(scan)).unwrap();
+    cluster.run(Duration::from_secs(400));
+    assert!(cluster.space_of(0).dead >= 10, "{}", cluster.describe_space());
+    cluster.nodes[0].disk.is_out_of_spares = false;
+    cluster.run(Duration::from_secs(15));
+    assert!(cluster.space_of(0).dead < 10, "{}", cluster.describe_space());
 }

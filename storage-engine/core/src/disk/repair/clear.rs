@@ -12,6 +12,9 @@
 //! collection can do without it, and collection then leaves other suspects alone while its reserve is in use. If writes stall, and all
 //! groups have other replicas to repair new data from, the quarantine is lifted for an hour. Otherwise writes fail for lack of space.
 //!
+//! A segment that the disk cannot do without is likewise reused only if all groups have other replicas. Otherwise it stays dead, and is
+//! rewritten until it reads back or can be spared. Unlike a quarantined one, it then needs no checkpoint, for which there may be no space.
+//!
 //! # Restarts
 //! A start does not need the header of a segment that the log is not in. So a segment that is not free, and has no header, has either
 //! lost it to a fault, or was marked as a suspect by [`DiskContext::mark_suspects`] or by the zeros before its quarantine. A start suspects
@@ -40,7 +43,7 @@ const SUSPENSION: Duration = Duration::from_secs(3600);
 pub(super) struct Clearing {
     /// The segments in which a sector has failed since they were last cleared.
     suspects: BTreeSet<u32>,
-    /// What the drive does not keep in quarantined segments: the first block of each write, and its length in bytes.
+    /// What the drive does not keep in quarantined or dead segments: the first block of each write, and its length in bytes.
     failed: BTreeMap<u64, usize>,
     /// Since when the log has been short of segments, and how many it had begun then.
     stalled: Option<(Timestamp, u64)>,
@@ -50,6 +53,10 @@ pub(super) struct Clearing {
 impl Clearing {
     pub(super) fn failed_count(&self) -> usize {
         self.failed.len()
+    }
+
+    fn has_failed(&self, blocks: Range<u64>) -> bool {
+        self.failed.range(blocks).next().is_some()
     }
 }
 
@@ -111,9 +118,12 @@ impl DiskContext {
         }
     }
 
-    /// Whether a dead segment has yet to be cleared, or is being.
+    /// Whether a dead segment has yet to be cleared, or is being. One that keeps failing is not waited for.
     pub(crate) fn is_clearing(&self) -> bool {
-        let is_written = |segment: u32| self.repairs.healing.is_about(&self.segments.blocks_of(segment));
+        let is_written = |segment: u32| {
+            let blocks: Range<u64> = self.segments.blocks_of(segment);
+            self.repairs.healing.is_about(&blocks) && !self.repairs.clearing.has_failed(blocks)
+        };
         self.segments
             .dead()
             .any(|segment| self.is_suspect(segment) || is_written(segment))
@@ -149,13 +159,13 @@ impl DiskContext {
     }
 
     /// Zeros were written and read back.
-    pub(super) fn cleared(&mut self, heal: Heal, is_kept: bool) {
+    pub(super) fn cleared(&mut self, heal: Heal, is_kept: bool, is_replicated: impl FnOnce() -> bool) {
         let segment: u32 = self.segments.segment_of(heal.block);
         let role: Role = self.segments.role(segment);
         if is_kept {
             self.repairs.clearing.failed.remove(&heal.block);
             let blocks: Range<u64> = self.segments.blocks_of(segment);
-            let has_failed: bool = self.repairs.clearing.failed.range(blocks.clone()).next().is_some();
+            let has_failed: bool = self.repairs.clearing.has_failed(blocks.clone());
             if role == Role::Quarantined && !has_failed && !self.repairs.healing.is_about(&blocks) {
                 self.segments.end_quarantine(segment);
             }
@@ -167,8 +177,22 @@ impl DiskContext {
                 self.checkpointed.request();
                 self.repairs.healing.pause(heal, self.now);
             }
-            Role::Dead(_) => {
+            Role::Dead(_) if is_replicated() => {
                 tracing::warn!(disk = %self.config.disk, segment, "a segment does not read back, and is reused: the disk cannot do without it");
+                self.repairs.clearing.failed.remove(&heal.block);
+            }
+            Role::Dead(_) => {
+                if heal.failures >= REWRITES_MAX
+                    && self
+                        .repairs
+                        .clearing
+                        .failed
+                        .insert(heal.block, heal.data.len())
+                        .is_none()
+                {
+                    tracing::error!(disk = %self.config.disk, segment, disk_block = heal.block, "a segment is quarantined, and writes may fail for lack of it: replace the disk");
+                }
+                self.repairs.healing.pause(heal, self.now);
             }
             Role::Quarantined if self.repairs.clearing.failed.contains_key(&heal.block) => {}
             Role::Quarantined if heal.failures < REWRITES_MAX => self.repairs.healing.pause(heal, self.now),

@@ -163,14 +163,19 @@ impl DiskContext {
     }
 
     /// A write-back was read back. A drive that has run out of spare sectors completes the write, and the block stays bad.
-    pub(crate) fn read_back(&mut self, write: IoId, result: &Result<Bytes, DiskFault>) {
+    pub(crate) fn read_back(
+        &mut self,
+        write: IoId,
+        result: &Result<Bytes, DiskFault>,
+        is_replicated: impl FnOnce() -> bool,
+    ) {
         let Some(mut heal) = self.repairs.healing.checking.remove(&write) else {
             return;
         };
         let is_kept: bool = result.as_ref().is_ok_and(|data| *data == heal.data);
         heal.failures += u32::from(!is_kept);
         let Some(owner @ Owner { group, lba }) = heal.owner else {
-            return self.cleared(heal, is_kept);
+            return self.cleared(heal, is_kept, is_replicated);
         };
         let block: u64 = heal.block;
         if is_kept {
