@@ -696,6 +696,10 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn plan_deletion(&self, _: Request<PlanDeletionRequest>) -> Answer<DeletionPlan> {
+        Err(Status::unimplemented("the fake has no bin"))
+    }
+
     async fn plan_sleep(&self, _: Request<PlanSleepRequest>) -> Answer<SleepPlan> {
         Err(Status::unimplemented(""))
     }

@@ -22,7 +22,7 @@ pub const RESTORE: &str = "RestoreVolume";
 pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub const CALLS: [(&str, Nature); 99] = [
+pub const CALLS: [(&str, Nature); 100] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
@@ -83,6 +83,7 @@ pub const CALLS: [(&str, Nature); 99] = [
     ("OpenDisk", Internal),
     ("OpenNbd", Changes(&[CsiController])),
     ("Ping", Internal),
+    ("PlanDeletion", Reads),
     ("PlanRevert", Reads),
     ("PlanSleep", Reads),
     ("ProtectVolume", Changes(&[Operator, CsiController])),

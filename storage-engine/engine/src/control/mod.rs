@@ -9,6 +9,7 @@ mod catalogue_watch;
 pub mod clones;
 mod cluster;
 mod create;
+mod deletion_plan;
 mod devices;
 mod diff;
 pub(crate) mod differences;
@@ -323,6 +324,12 @@ impl Control for ControlService {
         on_leader!(&self.engine, request, bin_volume, |engine, request| volumes::delete(
             &engine, request, true
         ))
+    }
+
+    async fn plan_deletion(&self, request: Request<api::PlanDeletionRequest>) -> Reply<api::DeletionPlan> {
+        on_leader!(&self.engine, request, plan_deletion, |engine, request| {
+            deletion_plan::plan(&engine, request)
+        })
     }
 
     async fn list_bin(&self, request: Request<api::ListBinRequest>) -> Reply<api::BinEntries> {
