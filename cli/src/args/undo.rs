@@ -21,6 +21,9 @@ pub enum BinCommand {
     Empty {
         /// VOLUME, NAMESPACE/PVC or VOLUME@SNAPSHOT [default: everything]
         name: Option<String>,
+        /// Its ID in `cairn bin list`, if several have that name
+        #[arg(long, requires = "name")]
+        id: Option<u64>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

@@ -43,10 +43,12 @@ fn not_there(name: &str) -> CliError {
 }
 
 pub(crate) async fn run(context: &Context, command: &BinCommand) -> Result<(), CliError> {
-    let BinCommand::Empty { name, yes } = command else {
+    let BinCommand::Empty { name, id, yes } = command else {
         return context.output.show(&BinView::new(&entries(context, None).await?, None));
     };
-    let all: Vec<BinEntry> = entries(context, name.as_deref()).await?;
+    let mut all: Vec<BinEntry> = entries(context, name.as_deref()).await?;
+    let is_snapshot: bool = name.as_ref().is_some_and(|name| name.contains('@'));
+    all.retain(|own| id.is_none_or(|id| id == if is_snapshot { own.snapshot_id } else { own.volume_id }));
     if let Some(name) = name.as_ref().filter(|_| all.is_empty()) {
         return Err(not_there(name));
     }

@@ -51,7 +51,7 @@ impl BinEntryView {
         }
     }
 
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.snapshot
             .as_ref()
             .map_or_else(|| self.volume.clone(), |snapshot| format!("{}@{snapshot}", self.volume))
