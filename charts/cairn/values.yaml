@@ -187,6 +187,8 @@ monitoring:
 #   kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480
 dashboard:
   enabled: false
+  # What its pages call this cluster. Empty for "cairn" and the beginning of the cluster's id.
+  name: ""
   resources:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 256Mi}

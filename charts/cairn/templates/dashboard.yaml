@@ -39,6 +39,9 @@ spec:
           image: {{ include "cairn.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/local/bin/cairn, dashboard, --read-only, --no-sign-in, --port=7480]
+          {{- with .Values.dashboard.name }}
+          args: [{{ printf "--name=%s" . | quote }}]
+          {{- end }}
           env:
             - {name: CAIRN_CONFIG, value: /etc/cairn-dashboard/config.toml}
             {{- include "cairn.env" $this }}

@@ -29,6 +29,9 @@ pub struct DashboardArgs {
     /// The port on 127.0.0.1 [default: any free port]
     #[arg(long)]
     pub port: Option<u16>,
+    /// What pages call the cluster [default: its name, or with `kubectl cairn` the kubectl context]
+    #[arg(long)]
+    pub name: Option<String>,
     /// Show each action's command, but do not run it
     #[arg(long)]
     pub read_only: bool,

@@ -36,7 +36,7 @@ pub(super) enum Verdict<'a> {
     Refused(&'static str),
 }
 
-fn secret() -> Result<String, CliError> {
+pub(super) fn secret() -> Result<String, CliError> {
     let mut bytes: [u8; 16] = [0; 16];
     getrandom::fill(&mut bytes)
         .map_err(|error| CliError::failed(format!("cannot get random numbers from the system: {error}"), ""))?;

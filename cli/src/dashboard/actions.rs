@@ -1,9 +1,13 @@
-//! The commands that pages offer. Each is run as a process with the words that its page shows, so that the two cannot differ.
+//! The commands that pages offer. Each is run with the words that its page shows, so that the two cannot differ.
 
-use std::process::{Command, Output, Stdio};
+use std::error::Error as _;
+
+use cairn_api::spec::syntax::{Bandwidth, Iops, Replicas, Size, Syntax};
+use clap::Parser as _;
 
 use super::Fields;
-use crate::args::GlobalArgs;
+use super::subject::{self, Examine, Subject};
+use crate::args::Cli;
 
 /// Longer than any name.
 const VALUE_BYTES_MAX: usize = 512;
@@ -13,16 +17,35 @@ pub(super) struct Input {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) hint: &'static str,
-    /// What it is at first.
-    pub(super) preset: &'static str,
+    pub(super) kind: InputKind,
+    /// Says what is wrong with a value.
+    check: fn(&str) -> Result<(), String>,
 }
 
-const fn input(name: &'static str, label: &'static str, hint: &'static str, preset: &'static str) -> Input {
+pub(super) enum InputKind {
+    /// With what it is at first, unless the subject has a value for it.
+    Text(&'static str),
+    /// One of the subject's settings. The command names it only if it was changed.
+    Setting,
+    /// Values and their labels. It is offered only if the subject has a value for it.
+    Choice(&'static [(&'static str, &'static str)]),
+}
+
+const fn text(name: &'static str, label: &'static str, hint: &'static str, preset: &'static str) -> Input {
     Input {
         name,
         label,
         hint,
-        preset,
+        kind: InputKind::Text(preset),
+        check: |_| Ok(()),
+    }
+}
+
+const fn setting<S: Syntax>(name: &'static str, label: &'static str, hint: &'static str) -> Input {
+    Input {
+        kind: InputKind::Setting,
+        check: |value| S::parse(value).map(drop),
+        ..text(name, label, hint, "")
     }
 }
 
@@ -34,19 +57,29 @@ pub(super) struct Action {
     /// The words behind `cairn`. A `{field}` is an input, or comes with the link.
     template: &'static str,
     pub(super) inputs: &'static [Input],
-    /// The field whose value has to be typed first, because this destroys it.
-    pub(super) destroys: Option<&'static str>,
+    /// The call of the control API that a role needs for it.
+    pub(super) call: &'static str,
+    pub(super) examine: Examine,
+    /// Whether its subject's name has to be typed first.
+    pub(super) destroys: bool,
 }
 
-const SIZE: Input = input("size", "Size", "such as 500MiB, 10GiB or 1TiB", "");
-const NEW: Input = input(
-    "new",
-    "Name of the new volume",
-    "of a-z, 0-9, dots, hyphens and underscores",
-    "",
-);
+const SIZE: Input = setting::<Size>("size", "Size", "such as 500MiB, 10GiB or 1TB");
+const NAME_HINT: &str = "of a-z, 0-9, dots, hyphens and underscores";
+const NEW: Input = text("new", "Name of the new volume", NAME_HINT, "");
+const POOL: Input = text("pool", "Pool", "of disks", "default");
+const SNAPSHOTS: Input = Input {
+    kind: InputKind::Choice(&[
+        (
+            "keep-snapshots",
+            "Keep them. They use space, and the volume's name stays in use.",
+        ),
+        ("snapshots", "Delete them with the volume."),
+    ]),
+    ..text("snapshots", "Its snapshots", "", "")
+};
 
-const ALL: [Action; 11] = [
+static ALL: [Action; 15] = [
     Action {
         id: "create",
         title: "Create a volume",
@@ -54,11 +87,23 @@ const ALL: [Action; 11] = [
         template: "volume create {new} --size {size} --replicas {replicas} --pool {pool}",
         inputs: &[
             NEW,
-            SIZE,
-            input("replicas", "Replicas", "1, 2, 3 or 5", "3"),
-            input("pool", "Pool", "of disks", "default"),
+            Input {
+                kind: InputKind::Text(""),
+                ..SIZE
+            },
+            Input {
+                kind: InputKind::Text("3"),
+                ..setting::<Replicas>(
+                    "replicas",
+                    "Replicas",
+                    "1, 2, 3 or 5; two also need a third node for a witness, which only votes",
+                )
+            },
+            POOL,
         ],
-        destroys: None,
+        call: "CreateVolume",
+        examine: |_, _| Ok(Subject::default()),
+        destroys: false,
     },
     Action {
         id: "grow",
@@ -66,7 +111,9 @@ const ALL: [Action; 11] = [
         about: "It stays online, and can never be shrunk. You must expand its filesystem yourself.",
         template: "volume resize {volume} --size {size}",
         inputs: &[SIZE],
-        destroys: None,
+        call: "ResizeVolume",
+        examine: subject::volume_size,
+        destroys: false,
     },
     Action {
         id: "limit",
@@ -74,42 +121,92 @@ const ALL: [Action; 11] = [
         about: "Limits apply immediately. Requests above them are throttled.",
         template: "volume limit {volume} --iops {iops} --bandwidth {bandwidth}",
         inputs: &[
-            input("iops", "IOPS", "a number, or none", "none"),
-            input("bandwidth", "Bytes per second", "such as 100MiB, or none", "none"),
+            setting::<Iops>("iops", "IOPS", "a number, or none"),
+            setting::<Bandwidth>("bandwidth", "Bytes per second", "such as 100MiB, or none"),
         ],
-        destroys: None,
+        call: "UpdateVolume",
+        examine: subject::volume_limits,
+        destroys: false,
+    },
+    Action {
+        id: "points",
+        title: "Turn recovery points on",
+        about: "The volume gets a recovery point every minute, to which it can be reverted. They use space as it is overwritten.",
+        template: "volume protect {volume} --points on",
+        inputs: &[],
+        call: "UpdateVolume",
+        examine: subject::volume,
+        destroys: false,
     },
     Action {
         id: "snapshot",
         title: "Take a snapshot",
         about: "It contains all writes acknowledged so far, and uses space as the volume is overwritten.",
         template: "snapshot create {volume} --name {snapshot}",
-        inputs: &[input("snapshot", "Name of the snapshot", "such as before-upgrade", "")],
-        destroys: None,
+        inputs: &[text("snapshot", "Name of the snapshot", "such as before-upgrade", "")],
+        call: "CreateSnapshot",
+        examine: subject::volume,
+        destroys: false,
     },
     Action {
         id: "restore",
         title: "Restore the snapshot",
-        about: "It becomes a new volume, which can be used at once. The present one stays as it is.",
+        about: "It becomes a new volume, which can be used at once. No existing volume changes.",
         template: "volume clone {volume}@{snapshot} {new}",
         inputs: &[NEW],
-        destroys: None,
+        call: "CreateVolume",
+        examine: subject::snapshot,
+        destroys: false,
     },
     Action {
         id: "delete-snapshot",
         title: "Delete the snapshot",
-        about: "It goes to the bin if its volume has one. Otherwise this cannot be undone.",
+        about: "Volumes that were restored from it stay.",
         template: "snapshot delete {volume}@{snapshot}",
         inputs: &[],
-        destroys: Some("snapshot"),
+        call: "DeleteSnapshot",
+        examine: subject::snapshot_to_delete,
+        destroys: true,
     },
     Action {
         id: "delete",
         title: "Delete the volume",
-        about: "Snapshots and backups stay. A volume that is in use is not deleted. Unless it goes to the bin, which an encrypted one bypasses by default, this cannot be undone.",
-        template: "volume delete {volume} --keep-snapshots",
+        about: "Its backups stay. A volume that is attached is not deleted.",
+        template: "volume delete {volume} --{snapshots}",
+        inputs: &[SNAPSHOTS],
+        call: "DeleteVolume",
+        examine: subject::volume_to_delete,
+        destroys: true,
+    },
+    Action {
+        id: "undelete",
+        title: "Undelete the volume",
+        about: "It comes back with its data, and with the snapshots that were deleted with it.",
+        template: "volume undelete {entry} --id {id} --as {new}",
+        inputs: &[text("new", "Name", "another one, if its own is in use", "")],
+        call: "Undelete",
+        examine: subject::bin_entry,
+        destroys: false,
+    },
+    Action {
+        id: "undelete-snapshot",
+        title: "Undelete the snapshot",
+        about: "It comes back with its data.",
+        template: "snapshot undelete {entry} --id {id} --as {new}",
+        inputs: &[text("new", "Name", "another one, if its own is in use", "")],
+        call: "Undelete",
+        examine: subject::bin_entry,
+        destroys: false,
+    },
+    Action {
+        id: "purge",
+        title: "Delete it permanently",
+        about: "This frees its space, and cannot be undone. A volume takes its snapshots in the bin with it.",
+        template: "bin empty {entry} --id {id} --yes",
         inputs: &[],
-        destroys: Some("volume"),
+        call: "EmptyBin",
+        examine: subject::bin_entry,
+        destroys: true,
     },
     Action {
         id: "drain",
@@ -117,15 +214,19 @@ const ALL: [Action; 11] = [
         about: "Leaders, and replicas needed for a quorum, move to other nodes. The node may then be offline for half an hour.",
         template: "node drain {node}",
         inputs: &[],
-        destroys: None,
+        call: "DrainNode",
+        examine: subject::node,
+        destroys: false,
     },
     Action {
         id: "return",
         title: "End the drain",
-        about: "The node takes replicas again, and others may be drained.",
+        about: "The node takes replicas again, and others may be drained. This also ends a retirement.",
         template: "node return {node}",
         inputs: &[],
-        destroys: None,
+        call: "ReturnNode",
+        examine: subject::node,
+        destroys: false,
     },
     Action {
         id: "add-disk",
@@ -133,23 +234,27 @@ const ALL: [Action; 11] = [
         about: "The device is formatted and used from now on. A device that is not empty is refused.",
         template: "disk add {node}:{path} --pool {pool}",
         inputs: &[
-            input("path", "Device", "best by its name below /dev/disk/by-id", ""),
-            input("pool", "Pool", "of disks", "default"),
+            text("path", "Device", "best by its name below /dev/disk/by-id", ""),
+            POOL,
         ],
-        destroys: None,
+        call: "AddDisk",
+        examine: subject::node,
+        destroys: false,
     },
     Action {
         id: "replace-disk",
         title: "Replace the disk",
         about: "Its replicas move to the other disk, and it is removed permanently.",
         template: "disk replace {disk} {new}",
-        inputs: &[input(
+        inputs: &[text(
             "new",
             "Replacement disk",
             "NODE:PATH of a disk in the cluster",
             "",
         )],
-        destroys: Some("disk"),
+        call: "ReplaceDisk",
+        examine: subject::disk,
+        destroys: true,
     },
 ];
 
@@ -168,122 +273,229 @@ fn quoted(word: &str) -> String {
     }
 }
 
+fn fields_of(template: &'static str) -> impl Iterator<Item = &'static str> {
+    template.split(['{', '}']).skip(1).step_by(2)
+}
+
 impl Action {
-    /// The fields of its template.
-    pub(super) fn fields(&self) -> impl Iterator<Item = &'static str> {
-        self.template.split(['{', '}']).skip(1).step_by(2)
+    fn input(&self, name: &str) -> Option<&'static Input> {
+        self.inputs.iter().find(|input| input.name == name)
     }
 
-    pub(super) fn value<'a>(&self, name: &str, fields: &'a Fields) -> &'a str {
-        let preset = self
-            .inputs
-            .iter()
-            .find(|input| input.name == name && !fields.0.contains_key(name));
-        preset.map_or_else(|| fields.get(name), |input| input.preset)
+    /// The fields that come with the link.
+    pub(super) fn given(&self) -> impl Iterator<Item = &'static str> {
+        fields_of(self.template).filter(|name| self.input(name).is_none())
+    }
+}
+
+/// A form as far as it is filled in.
+pub(super) struct Draft<'a> {
+    action: &'a Action,
+    subject: &'a Subject,
+    /// The link's fields, and the inputs that were changed.
+    pub(super) fields: Fields,
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn new(action: &'a Action, subject: &'a Subject, link: &Fields, typed: &Fields) -> Self {
+        let mut draft = Self {
+            action,
+            subject,
+            fields: link.clone(),
+        };
+        for input in draft.inputs() {
+            let value: &str = typed.get(input.name);
+            if typed.0.contains_key(input.name) && value != draft.value(input.name) {
+                draft.fields.0.insert(input.name.to_owned(), value.to_owned());
+            }
+        }
+        draft
+    }
+
+    /// Those that this subject has.
+    pub(super) fn inputs(&self) -> Vec<&'static Input> {
+        let is_offered =
+            |own: &&Input| !matches!(own.kind, InputKind::Choice(_)) || self.subject.present.contains_key(own.name);
+        self.action.inputs.iter().filter(is_offered).collect()
+    }
+
+    pub(super) fn value(&self, name: &str) -> &str {
+        match (
+            self.fields.0.get(name).or(self.subject.present.get(name)),
+            self.action.input(name),
+        ) {
+            (Some(value), _) => value,
+            (
+                None,
+                Some(Input {
+                    kind: InputKind::Text(preset),
+                    ..
+                }),
+            ) => preset,
+            (None, _) => "",
+        }
+    }
+
+    /// Whether it has settings, and all are as they were.
+    fn changes_nothing(&self) -> bool {
+        let settings = || {
+            self.action
+                .inputs
+                .iter()
+                .filter(|own| matches!(own.kind, InputKind::Setting))
+        };
+        settings().next().is_some() && settings().all(|own| !self.fields.0.contains_key(own.name))
     }
 
     /// What is missing stands in capitals.
-    fn words(&self, fields: &Fields) -> Vec<String> {
-        let part = |(index, part): (usize, &str)| match (index % 2, self.value(part, fields)) {
+    fn words(&self) -> Vec<String> {
+        let part = |(index, part): (usize, &str)| match (index % 2, self.value(part)) {
             (0, _) => part.to_owned(),
             (_, "") => part.to_uppercase(),
             (_, value) => value.to_owned(),
         };
-        let word = |word: &str| word.split(['{', '}']).enumerate().map(part).collect();
-        self.template.split(' ').map(word).collect()
+        let mut words: Vec<String> = Vec::new();
+        for word in self.action.template.split(' ') {
+            let input: Option<&Input> = fields_of(word).find_map(|name| self.action.input(name));
+            match input.map(|own| (&own.kind, own.name)) {
+                // Its flag is the word before.
+                Some((InputKind::Setting, name)) if !self.fields.0.contains_key(name) && !self.changes_nothing() => {
+                    words.pop();
+                }
+                Some((InputKind::Choice(_), name)) if !self.subject.present.contains_key(name) => {}
+                _ => words.push(word.split(['{', '}']).enumerate().map(part).collect()),
+            }
+        }
+        words.extend(self.subject.flags.iter().map(|flag| (*flag).to_owned()));
+        words
     }
 
     /// The command, to be pasted into a shell.
-    pub(super) fn line(&self, fields: &Fields) -> String {
-        self.words(fields)
+    pub(super) fn line(&self) -> String {
+        self.words()
             .iter()
             .fold("cairn".to_owned(), |line, word| format!("{line} {}", quoted(word)))
     }
 
-    /// The words to run, or what the person has to correct. `confirmation` is what has to be typed.
-    pub(super) fn check(&self, fields: &Fields, confirmation: Option<&str>) -> Result<Vec<String>, String> {
-        for name in self.fields() {
-            let label: &str = self
-                .inputs
-                .iter()
-                .find(|input| input.name == name)
-                .map_or(name, |input| input.label);
-            match self.value(name, fields) {
-                "" => return Err(format!("Fill in: {label}.")),
-                // It would be taken for a flag.
-                value
-                    if value.starts_with('-') || value.len() > VALUE_BYTES_MAX || value.contains(char::is_control) =>
-                {
-                    return Err(format!(
-                        "{label}: at most {VALUE_BYTES_MAX} bytes in one line, and no hyphen at the beginning."
-                    ));
-                }
-                _ => {}
-            }
+    /// The words to run, or what the person has to correct.
+    pub(super) fn check(&self, confirmation: &str) -> Result<Vec<String>, String> {
+        if let Some(obstacle) = &self.subject.obstacle {
+            return Err(obstacle.clone());
         }
-        match confirmation {
-            Some(name) if fields.get("confirm") != name => Err(format!("Nothing was done: type {name} to confirm.")),
-            _ => Ok(self.words(fields)),
+        for name in self.action.given() {
+            check_word(self.value(name)).map_err(|why| format!("{name}: {why}"))?;
+        }
+        for input in self.inputs() {
+            let value: &str = self.value(input.name);
+            let checked: Result<(), String> = match input.kind {
+                _ if value.is_empty() => Err("fill it in".to_owned()),
+                InputKind::Choice(all) if all.iter().all(|(own, _)| *own != value) => Err("choose one".to_owned()),
+                _ => (input.check)(value).and_then(|()| check_word(value)),
+            };
+            checked.map_err(|why| format!("{}: {why}", input.label))?;
+        }
+        if self.changes_nothing() {
+            return Err("Enter a new value first".to_owned());
+        }
+        if self.action.destroys && confirmation != self.subject.name {
+            return Err(format!("Type {} to confirm", self.subject.name));
+        }
+        let words: Vec<String> = self.words();
+        match Cli::try_parse_from(["cairn".to_owned()].iter().chain(&words)) {
+            Ok(_) => Ok(words),
+            // The error's own text is about flags.
+            Err(error) => Err(error
+                .source()
+                .map_or_else(|| error.kind().to_string(), ToString::to_string)),
         }
     }
 }
 
-/// Runs commands on the cluster that the pages show.
-pub(super) struct Runner(Vec<String>);
-
-impl Runner {
-    pub(super) fn new(global: &GlobalArgs) -> Self {
-        Self(global.flags())
-    }
-
-    /// What it has printed, whether it succeeded or not.
-    pub(super) fn run(&self, words: &[String]) -> Result<String, String> {
-        let ran = std::env::current_exe().and_then(|program| {
-            Command::new(program)
-                .args(&self.0)
-                .args(words)
-                .stdin(Stdio::null())
-                .output()
-        });
-        let Output { status, stdout, stderr } =
-            ran.map_err(|error| format!("The command cannot be started: {error}"))?;
-        let text: String = String::from_utf8_lossy(&[stdout, stderr].concat())
-            .trim_end()
-            .to_owned();
-        if status.success() { Ok(text) } else { Err(text) }
+fn check_word(value: &str) -> Result<(), String> {
+    match value {
+        // It would be taken for a flag.
+        _ if value.starts_with('-') => Err("it cannot begin with a hyphen".to_owned()),
+        _ if value.contains(char::is_control) => Err("it cannot contain control characters".to_owned()),
+        _ if value.len() > VALUE_BYTES_MAX => Err(format!("it has more than {VALUE_BYTES_MAX} bytes")),
+        _ => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
+    use cairn_client::calls::CALLS;
 
     use super::*;
-    use crate::args::Cli;
+
+    fn subject(present: &[(&'static str, &str)]) -> Subject {
+        Subject {
+            name: "v".to_owned(),
+            present: present
+                .iter()
+                .map(|(name, value)| (*name, (*value).to_owned()))
+                .collect(),
+            ..Subject::default()
+        }
+    }
+
+    fn draft<'a>(id: &str, subject: &'a Subject, typed: &str) -> Draft<'a> {
+        Draft::new(
+            named(id).unwrap(),
+            subject,
+            &Fields::parse(b"volume=v"),
+            &Fields::parse(typed.as_bytes()),
+        )
+    }
 
     #[test]
-    fn each_action_is_a_command() {
-        let fields = Fields::parse(b"volume=v&new=n&size=1GiB&snapshot=s&node=a&path=/dev/x&disk=d");
+    fn each_action_is_a_command_with_a_known_call() {
+        let link = Fields::parse(b"volume=v&snapshot=s&node=a&disk=d&entry=v&id=1");
+        let typed = Fields::parse(b"new=n&size=1GiB&path=/dev/x&iops=50");
+        let subject: Subject = subject(&[("bandwidth", "none"), ("snapshots", "snapshots")]);
         for action in &ALL {
-            let words: Vec<String> = action.check(&fields, None).unwrap();
-            assert!(
-                Cli::try_parse_from(["cairn".to_owned()].iter().chain(&words)).is_ok(),
-                "{words:?}"
-            );
-            assert_eq!(action.line(&fields), format!("cairn {}", words.join(" ")));
+            let draft = Draft::new(action, &subject, &link, &typed);
+            assert_eq!(draft.line(), format!("cairn {}", draft.check("v").unwrap().join(" ")));
+            assert!(CALLS.iter().any(|(call, _)| *call == action.call), "{}", action.call);
         }
     }
 
     #[test]
-    fn what_is_typed_stays_one_value() {
-        let (grow, delete) = (named("grow").unwrap(), named("delete").unwrap());
-        let odd = Fields::parse(b"volume=a+--force%27%3B{size}");
+    fn only_a_setting_that_was_changed_is_named() {
+        let subject: Subject = subject(&[("iops", "500"), ("bandwidth", "20MiB")]);
+        let run = |typed: &str| draft("limit", &subject, typed).check("").map(|words| words.join(" "));
+        assert_eq!(run("iops=100&bandwidth=20MiB").unwrap(), "volume limit v --iops 100");
         assert_eq!(
-            grow.line(&odd),
-            r"cairn volume resize 'a --force'\'';{size}' --size SIZE"
+            run("iops=500&bandwidth=none").unwrap(),
+            "volume limit v --bandwidth none"
         );
-        assert_eq!(delete.check(&odd, None).unwrap().len(), 4);
-        assert!(grow.check(&odd, None).is_err() && delete.check(&Fields::parse(b"volume=--force"), None).is_err());
-        assert!(delete.check(&Fields::parse(b"volume=v&confirm=V"), Some("v")).is_err());
+        assert_eq!(run("iops=500&bandwidth=20MiB").unwrap_err(), "Enter a new value first");
+    }
+
+    #[test]
+    fn what_is_typed_stays_one_value_and_names_no_other_subject() {
+        let (plain, with_snapshots) = (subject(&[]), subject(&[("snapshots", "keep-snapshots")]));
+        let odd: Draft<'_> = draft("snapshot", &plain, "volume=w&snapshot=a+--force%27%3B{size}");
+        assert_eq!(odd.line(), r"cairn snapshot create v --name 'a --force'\'';{size}'");
+        assert_eq!(
+            draft("delete", &plain, "snapshots=force").check("v").unwrap(),
+            ["volume", "delete", "v"]
+        );
+        for (draft, confirmation, why) in [
+            (
+                draft("delete", &with_snapshots, "snapshots=force"),
+                "v",
+                "Its snapshots: choose one",
+            ),
+            (draft("delete", &plain, ""), "V", "Type v to confirm"),
+            (draft("grow", &plain, "size=-5"), "", "Size: '-5' is not a size"),
+            (
+                draft("create", &plain, "new=--force&size=1GiB"),
+                "",
+                "Name of the new volume: it cannot begin",
+            ),
+        ] {
+            let told: String = draft.check(confirmation).unwrap_err();
+            assert!(told.starts_with(why), "{told}");
+        }
     }
 }

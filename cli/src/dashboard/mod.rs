@@ -7,13 +7,19 @@
 //! |---|---|
 //! | [`access`] | access control |
 //! | [`source`] | the cached cluster state that all viewers share |
+//! | [`subject`] | what a form acts on, as it is now |
 //! | [`actions`] | the commands that pages offer |
+//! | [`runner`] | runs a command |
+//! | [`forms`] | one-time forms |
 //! | [`pages`] | HTML that works without JavaScript; `assets/live.js` refreshes it |
 
 mod access;
 mod actions;
+mod forms;
 mod pages;
+mod runner;
 mod source;
+mod subject;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,16 +30,18 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{Html, IntoResponse as _, Redirect, Response};
 use tokio::net::TcpListener;
 
 use crate::args::{DashboardArgs, GlobalArgs};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::health::look::ClusterState;
 use crate::output::Output;
 use crate::views::DashboardView;
 use access::{Access, Verdict};
-use actions::Runner;
+use forms::{Form, Forms};
+use runner::Runner;
 use source::Source;
 
 /// More than any form has.
@@ -57,7 +65,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
 ];
 
 /// The fields of a query or of a form.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Fields(BTreeMap<String, String>);
 
 impl Fields {
@@ -76,6 +84,9 @@ struct Dashboard {
     source: Arc<Source>,
     /// None if it may only look.
     runner: Option<Runner>,
+    forms: Forms,
+    /// What pages call the cluster, in place of its own name.
+    name: Option<String>,
     /// What its user types for `cairn`.
     program: &'static str,
     output: Output,
@@ -99,6 +110,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
         access: Access::new(!args.no_sign_in)?,
         source: Source::open(&global, args.no_sign_in).await?,
         runner: (!args.read_only).then(|| Runner::new(&global)),
+        forms: Forms::default(),
+        name: args.name.clone(),
         program: if args.forwarded || args.no_sign_in {
             "kubectl cairn"
         } else {
@@ -148,6 +161,31 @@ impl Dashboard {
         })
     }
 
+    /// Most clusters have the default name, so the beginning of the id tells those apart.
+    fn cluster_name(&self, look: &ClusterState) -> String {
+        let (name, id): (&str, &str) = (&look.cluster.cluster_name, &look.cluster.cluster_id);
+        match &self.name {
+            Some(name) => name.clone(),
+            None if name == "cairn" => format!("{name} {}", id.get(..8).unwrap_or(id)),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Takes a form, and leads to its outcome, which can be reloaded.
+    fn take(&self, fields: &Fields) -> Response {
+        let form: Option<Arc<Form>> = self.forms.find(fields);
+        let Some((form, runner)) = form.zip(self.runner.as_ref()) else {
+            let (status, html): (StatusCode, String) = pages::reject(self, fields);
+            return (status, Html(html)).into_response();
+        };
+        let again: &str = if form.send(&self.source, runner, fields) {
+            ""
+        } else {
+            "&again=1"
+        };
+        Redirect::to(&format!("outcome?form={}{again}", form.token)).into_response()
+    }
+
     fn answer(&self, method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Response {
         let query = Fields::parse(uri.query().unwrap_or_default().as_bytes());
         let page: &str = match self.access.judge(method, uri.path(), query.get("token"), headers) {
@@ -169,13 +207,13 @@ impl Dashboard {
         // Pages link to each other and to their assets relatively, which works only at the top level.
         if let Some((first, rest)) = page.split_once('/') {
             let up: String = "../".repeat(1 + rest.matches('/').count());
-            return axum::response::Redirect::to(&format!("{up}{first}")).into_response();
+            return Redirect::to(&format!("{up}{first}")).into_response();
         }
         let (status, html): (StatusCode, String) = match *method {
             Method::GET | Method::HEAD => pages::show(self, page, &query),
-            Method::POST if page == "do" => pages::carry_out(self, &Fields::parse(body)),
+            Method::POST if page == "do" => return self.take(&Fields::parse(body)),
             _ => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
         };
-        (status, axum::response::Html(html)).into_response()
+        (status, Html(html)).into_response()
     }
 }

@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_client::Engines;
+use cairn_tls::Identity;
 use tokio::runtime::Handle;
 
 use crate::args::GlobalArgs;
 use crate::commands::watch;
 use crate::context::Context;
+use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::health::look::ClusterState;
 
@@ -85,6 +87,21 @@ impl Source {
         Ok(Context::new(&self.global)?
             .engines
             .shown_by(|| Box::new(cairn_client::Silence)))
+    }
+
+    /// Whom that certificate names. Whoever is admitted without one is not restricted.
+    pub(super) fn identity(&self) -> Option<Identity> {
+        let contexts: Contexts = Contexts::of_user().ok()?;
+        let context = contexts
+            .in_use(self.global.context.as_deref(), &self.global.engines_named())
+            .ok()??;
+        Some(
+            contexts::credentials(&context.identity)
+                .ok()?
+                .current()
+                .identity
+                .clone(),
+        )
     }
 
     /// What only one page needs.

@@ -69,6 +69,11 @@ impl Kubectl {
         self
     }
 
+    /// The one that is named, or [pinned](Self::pinned).
+    pub(crate) fn context(&self) -> Option<&str> {
+        self.0.iter().rev().find_map(|flag| flag.strip_prefix("--context="))
+    }
+
     pub(crate) fn in_namespace(mut self, namespace: &str) -> Self {
         self.0.push(format!("--namespace={namespace}"));
         self

@@ -8,6 +8,23 @@ use serde_json::Value;
 use super::table::{Column, layout};
 use super::{View, non_empty, or_nothing, printable, size};
 
+/// In two units, and rounded to the smaller one, so that three days are `3d` also a moment later.
+pub(crate) fn time_left(seconds: u64) -> String {
+    let ((large, large_unit), (small, small_unit)): ((u64, &str), (u64, &str)) = match seconds {
+        ..60 => return format!("{seconds}s"),
+        60..84_600 => ((3600, "h"), (60, "m")),
+        _ => ((86_400, "d"), (3600, "h")),
+    };
+    let rounded: u64 = seconds + small / 2;
+    let parts = [(rounded / large, large_unit), (rounded % large / small, small_unit)].into_iter();
+    Vec::from_iter(
+        parts
+            .filter(|(number, _)| *number > 0)
+            .map(|(number, unit)| format!("{number}{unit}")),
+    )
+    .join(" ")
+}
+
 /// A deleted volume or snapshot.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct BinEntryView {
@@ -127,5 +144,18 @@ impl View for BinView {
             Column::Words("CREATED"),
         ];
         layout(&columns[..width], self.entries.iter().map(row).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_left_is_not_cut_to_whole_days() {
+        assert_eq!(
+            [259_198, 255_000, 86_398, 3598, 5400, 600, 5].map(time_left),
+            ["3d", "2d 23h", "1d", "1h", "1h 30m", "10m", "5s"]
+        );
     }
 }

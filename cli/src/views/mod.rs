@@ -44,6 +44,7 @@ pub use backup::{
     BackupListView, BackupView, BackupsMadeView, LackingView, ListedBackupView, ObjectListView, RestoredView,
 };
 pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
+pub(crate) use bin::time_left;
 pub use bin::{BinEntryView, BinView};
 pub use branch::BranchView;
 pub use cairn_client::diagnosis::Problem as ProblemView;

@@ -77,6 +77,7 @@ let previews = 0;
 document.addEventListener("input", async ({ target: { form } }) => {
   if (!form?.matches("[data-preview]")) return;
   const own = ++previews;
-  const fresh = await fetchPage(`do?preview=1&${new URLSearchParams(new FormData(form))}`);
-  if (own === previews) morph(document.getElementById("preview"), fresh.getElementById("preview"));
+  const fresh = await fetchPage(`preview?${new URLSearchParams(new FormData(form))}`);
+  const command = fresh.getElementById("preview");
+  if (own === previews && command) morph(document.getElementById("preview"), command);
 });

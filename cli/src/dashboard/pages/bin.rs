@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::{Page, Scene};
 use crate::error::CliError;
-use crate::views::{size, span};
+use crate::views::{BinEntryView, size, span, time_left};
 
 const LENGTH: usize = 50;
 
@@ -25,6 +25,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             Ok(all) => (table(scene, &all)),
             Err(error) => p .card { (error.what) },
         }
+        p { "Snapshots that were kept are not in the bin: see " a href="kept" { "Snapshots of deleted volumes" } "." }
     };
     Page::new("Bin", "Bin", body)
 }
@@ -33,19 +34,33 @@ fn table(scene: &Scene<'_>, all: &[BinEntry]) -> Markup {
     let (shown, more): (&[BinEntry], Markup) = scene.page_of(all, LENGTH, "bin", &[]);
     let now_s: u64 = now_unix_s();
     html! {
-        div .card { table {
+        div .card { table .items {
             thead { tr {
-                th scope="col" { "Name" } th .wide scope="col" { "Deleted" } th scope="col" { "Expires" } th .number scope="col" { "Size" }
+                th scope="col" { "Name" } th .wide scope="col" { "Deleted" } th .number .wide scope="col" { "Size" }
+                th .number scope="col" { "Expires" } th scope="col" { span .unseen { "Actions" } }
             } }
-            tbody { @for entry in shown { tr {
-                th scope="row" { (entry.volume) @if !entry.snapshot.is_empty() { "@" (entry.snapshot) } small { (entry.claim) } }
-                td .wide { (span(now_s.saturating_sub(entry.deleted_unix_s))) " ago" }
-                td { "in " (span(entry.until_unix_s.saturating_sub(now_s))) }
-                td .number { (size(Some(entry.size_bytes))) }
-            } } }
+            tbody { @for entry in shown { (row(scene, &BinEntryView::new(entry), now_s)) } }
         } }
         (more)
-        (scene.command("cairn volume undelete VOLUME"))
-        (scene.command("cairn snapshot undelete VOLUME@SNAPSHOT"))
+        (scene.command("cairn bin list"))
+    }
+}
+
+fn row(scene: &Scene<'_>, entry: &BinEntryView, now_s: u64) -> Markup {
+    let (name, id): (String, String) = (entry.name(), entry.id.to_string());
+    let (own, of): ([(&str, &str); 2], String) = ([("entry", &name), ("id", &id)], format!("{name}, ID {id}"));
+    let undelete: &str = if entry.snapshot.is_some() {
+        "undelete-snapshot"
+    } else {
+        "undelete"
+    };
+    html! {
+        tr data-key=(of) {
+            th scope="row" { (name) small { "ID " (id) @if let Some(claim) = &entry.claim { ", " (claim) } } }
+            td .wide { (span(now_s.saturating_sub(entry.deleted_unix_s))) " ago" }
+            td .number .wide { (size(Some(entry.size_bytes))) }
+            td .number { @if entry.until_unix_s > now_s { "in " (time_left(entry.until_unix_s - now_s)) } @else { "soon" } }
+            td { div .actions { (scene.action(undelete, "Undelete", &of, &own)) (scene.action("purge", "Delete permanently", &of, &own)) } }
+        }
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn list(scene: &Scene<'_>, reply: ListChangesReply) -> Markup {
                 li {
                     div {
                         b { (change.action()) } " " (change.details())
-                        @if change.result != "done" { " " (badge("warning", "not done")) small { (change.result) } }
+                        @if let Some((word, why)) = change.setback() { " " (badge("warning", word)) small { (why) } }
                     }
                     small { time datetime=(change.time) title=(change.time) { (change.when()) } ", by " (change.asker()) }
                 }

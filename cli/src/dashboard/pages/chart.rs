@@ -107,7 +107,9 @@ impl Chart<'_> {
                             @if let (Some(newest), Some(oldest), 1) = (points.first(), points.last(), self.series.len()) {
                                 polygon points={ (line(&[(newest.0, 0.0)])) (line(points)) (line(&[(oldest.0, 0.0)])) } {}
                             }
-                            polyline class=(tone) points=(line(points)) {}
+                            // A line needs two points. One of no length is drawn as a dot.
+                            @if let [only] = points[..] { polyline class={ "dot " (tone) } points=(line(&[only, only])) {} }
+                            @else { polyline class=(tone) points=(line(points)) {} }
                         }
                     }
                     div .times { span { (crate::views::span(self.span_s)) " ago" } span { "now" } }
@@ -155,6 +157,10 @@ mod tests {
             "{near}"
         );
         assert!(near.contains(r#"class="limit key">limit 30 MiB/s"#), "{near}");
+        assert!(
+            near.contains(r#"class="dot first" points="1000,62.5 1000,62.5 ""#),
+            "{near}"
+        );
         assert!(far.contains(">20 MiB/s<") && far.contains("limit 500 MiB/s"), "{far}");
         assert!(!far.contains(r#"class="limit" points"#), "{far}");
     }

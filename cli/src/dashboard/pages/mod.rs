@@ -13,12 +13,15 @@ mod problem;
 mod replicas;
 mod replication;
 mod slowness;
+mod snapshots;
 mod space;
 mod usage;
 mod volume;
 mod volumes;
+mod what_if;
 
 use axum::http::StatusCode;
+use cairn_tls::Identity;
 use maud::{DOCTYPE, Markup, html};
 
 use super::source::Seen;
@@ -48,6 +51,7 @@ struct Scene<'a> {
     seen: &'a Seen,
     look: &'a ClusterState,
     fields: &'a Fields,
+    identity: Option<&'a Identity>,
 }
 
 struct Page {
@@ -89,38 +93,54 @@ pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (Status
         "volume" => volume::page,
         "space" => space::page,
         "nodes" => nodes::page,
-        "without" => nodes::without,
+        "without" => what_if::page,
         "backups" => backups::page,
         "replication" => replication::page,
         "bin" => bin::page,
         "usage" => usage::page,
         "changes" => changes::page,
+        "kept" => snapshots::kept,
         "do" => action::form,
+        "preview" => action::preview,
+        "outcome" => action::outcome,
         _ => |_| Page::missing("such page"),
     };
     render(dashboard, query, page)
 }
 
-pub(super) fn carry_out(dashboard: &Dashboard, form: &Fields) -> (StatusCode, String) {
-    render(dashboard, form, action::carry_out)
+/// For a form that cannot run.
+pub(super) fn reject(dashboard: &Dashboard, form: &Fields) -> (StatusCode, String) {
+    render(dashboard, form, action::rejected)
 }
 
 fn render(dashboard: &Dashboard, fields: &Fields, make: fn(&Scene<'_>) -> Page) -> (StatusCode, String) {
     let (seen, error): (Option<Seen>, Option<CliError>) = dashboard.source.seen();
+    let identity: Option<Identity> = dashboard.source.identity();
     let page: Page = match &seen {
         Some(seen) => make(&Scene {
             dashboard,
             seen,
             look: &seen.look,
             fields,
+            identity: identity.as_ref(),
         }),
         None => Page::new("Overview", "No cluster", html! { h1 { "No cluster answers yet" } }),
     };
-    (page.status, frame(&page, seen.as_ref(), error.as_ref()).into_string())
+    let cluster: String = seen
+        .as_ref()
+        .map(|seen| dashboard.cluster_name(&seen.look))
+        .unwrap_or_default();
+    let whole: Markup = frame(&page, &cluster, identity.as_ref(), seen.as_ref(), error.as_ref());
+    (page.status, whole.into_string())
 }
 
-fn frame(page: &Page, seen: Option<&Seen>, error: Option<&CliError>) -> Markup {
-    let cluster: &str = seen.map_or("", |seen| &seen.look.cluster.cluster_name);
+fn frame(
+    page: &Page,
+    cluster: &str,
+    identity: Option<&Identity>,
+    seen: Option<&Seen>,
+    error: Option<&CliError>,
+) -> Markup {
     let found: &[ProblemView] = seen.map_or(&[], |seen| &seen.look.problems);
     let problems: usize = found.len();
     let age_s: u64 = seen.map_or(0, |seen| seen.at.elapsed().as_secs());
@@ -156,6 +176,7 @@ fn frame(page: &Page, seen: Option<&Seen>, error: Option<&CliError>) -> Markup {
                     p #offline .banner hidden { b { "The dashboard does not answer." } " What you see is old." }
                 }
                 main #main tabindex="-1" { (page.body) }
+                @if let Some(identity) = identity { footer { "Signed in as " (identity.name) ", with the role " (identity.role.word()) "." } }
             }
         }
     }

@@ -1,16 +1,13 @@
-//! Nodes with their disks, and what would happen without one.
+//! Nodes with their disks.
 
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::parts::{badge, disk_state, figure, fullness, latency, link, number, or_nothing, volume_link};
+use super::parts::{badge, disk_state, fullness, latency, link, number, or_nothing};
 use super::{Page, Scene};
-use crate::commands::node;
-use crate::views::{DiskView, FindingView, NodeView, VolumeView, WhatIfView, count, span};
+use crate::views::{DiskView, NodeView, span};
 
 const LENGTH: usize = 20;
-/// Volumes that are named for each consequence.
-const NAMED_MAX: usize = 50;
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let name: &str = scene.fields.get("name");
@@ -106,104 +103,6 @@ fn disk(scene: &Scene<'_>, disk: &DiskView) -> Markup {
             td .number .wide { (or_nothing(disk.replicas.map(|replicas| number(replicas as usize)))) }
             td .number { (or_nothing(scene.disk_latency(&disk.disk_id).map(latency))) }
             td { @if disk.given_up.is_none() { div .actions { (scene.action("replace-disk", "Replace", &place, &[("disk", &disk.disk_id)])) } } }
-        }
-    }
-}
-
-/// Not live: each answer makes the meta leader ask every engine for all its replicas.
-pub(super) fn without(scene: &Scene<'_>) -> Page {
-    let name: &str = scene.fields.get("node");
-    if scene.look.cluster.nodes.iter().all(|node| node.name != name) {
-        return Page::missing("such node");
-    }
-    let title: String = format!("If node {name} fails now");
-    let body: Markup = html! {
-        div .heading { h1 { (title) } div .actions { (scene.action("drain", "Drain it", "", &[("node", name)])) } }
-        (consequences(scene, name))
-        (scene.command(&format!("cairn what-if --without {name}")))
-    };
-    Page {
-        is_live: false,
-        ..Page::new("Nodes", title, body)
-    }
-}
-
-fn used_on(scene: &Scene<'_>, node: &str) -> Vec<FindingView> {
-    let all = scene.look.cluster.volumes.iter();
-    let finding = |volume: &VolumeView| FindingView {
-        volume: Some(volume.name.clone()),
-        claim: None,
-        text: String::new(),
-    };
-    let is_here = |holder: &str| holder.trim_start_matches(cairn_api::client::FILE_SERVER_PREFIX) == node;
-    all.filter(|volume| volume.attached_to.as_deref().is_some_and(is_here))
-        .map(finding)
-        .collect()
-}
-
-/// Volumes by what they would suffer.
-pub(super) fn consequences(scene: &Scene<'_>, name: &str) -> Markup {
-    let told: WhatIfView = match scene
-        .dashboard
-        .source
-        .ask(async |engines| node::without(engines, vec![name.to_owned()]).await)
-    {
-        Ok(told) => told,
-        Err(error) => return html! { p .card .critical { (error.what) } },
-    };
-    let users: Vec<FindingView> = used_on(scene, name);
-    let kinds: [(&str, &str, &str, &[FindingView]); 4] = [
-        (
-            "Would stop",
-            "critical",
-            "They would lose quorum. A drain first moves the replicas that they need.",
-            &told.stopped,
-        ),
-        (
-            "Would lose a replica",
-            "",
-            "They stay available. If the node stays offline, their replicas are rebuilt.",
-            &told.degraded,
-        ),
-        (
-            "Could not be rebuilt",
-            "warning",
-            "No other disk can take a replica: add a node, or free up space.",
-            &told.unrestorable,
-        ),
-        (
-            "Attached there",
-            "",
-            "Their clients have to move to another node.",
-            &users,
-        ),
-    ];
-    let volumes = |found: &[FindingView]| found.iter().filter(|finding| finding.volume.is_some()).count();
-    let unharmed: usize = scene
-        .look
-        .cluster
-        .volumes
-        .len()
-        .saturating_sub(volumes(&told.stopped) + volumes(&told.degraded));
-    let item = |finding: &FindingView| match finding.volume.as_deref() {
-        None => html! { "the meta group" },
-        Some(name) => scene.volume(name).map_or_else(|| html! { (name) }, volume_link),
-    };
-    html! {
-        p .lead {
-            @if told.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not stop it without a drain." } }
-            @if unharmed > 0 { " " (count(unharmed, "volume")) " would keep all replicas." }
-        }
-        dl .figures .card { @for (title, .., found) in kinds { (figure(title, &number(volumes(found)), &html! {})) } }
-        @for (title, tone, advice, found) in kinds.into_iter().filter(|kind| !kind.3.is_empty()) {
-            section class={ "card " (tone) } {
-                h2 { (title) }
-                p { (advice) }
-                ul .names {
-                    @for finding in found.iter().take(NAMED_MAX) { li { (item(finding)) } }
-                    @if found.len() > NAMED_MAX { li { "and " (number(found.len() - NAMED_MAX)) " more" } }
-                }
-            }
         }
     }
 }

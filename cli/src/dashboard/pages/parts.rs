@@ -4,14 +4,23 @@ use cairn_api::control::DiskCondition;
 use cairn_api::control::Load;
 use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
+use cairn_client::calls::nature;
 use cairn_client::problems::Severity;
 use maud::{Markup, html};
 
 use super::Scene;
+use crate::dashboard::actions::{self, Action};
 use crate::views::{DiskStatus, DiskView, ProblemView, VolumeView};
 
 /// Where there is nothing to say.
 pub(super) const NOTHING: &str = "–";
+
+pub(super) const WITNESS: &str = "A witness is the third vote of a volume with two replicas. It has no copy of the data, and stores only the writes that an offline replica misses.";
+
+/// A text in which backticks enclose code.
+pub(super) fn prose(text: &str) -> Markup {
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 0 { (part) } @else { code { (part) } } } }
+}
 
 /// A page with a query, less its empty fields.
 pub(super) fn link(page: &str, fields: &[(&str, &str)]) -> String {
@@ -184,10 +193,19 @@ impl Scene<'_> {
         }
     }
 
-    /// Leads to the page of an action. `of` tells a screen reader which of several it is.
+    pub(super) fn may(&self, action: &Action) -> bool {
+        self.identity
+            .is_none_or(|identity| nature(action.call).is_for(identity.role))
+    }
+
+    /// Leads to the page of an action, if the user's role allows it. `of` tells a screen reader which of several it is.
     pub(super) fn action(&self, id: &str, label: &str, of: &str, fields: &[(&str, &str)]) -> Markup {
         let target: String = link("do", &[&[("action", id)], fields].concat());
-        html! { a .button .danger[id.starts_with("delete")] href=(target) { (label) @if !of.is_empty() { span .unseen { " " (of) } } } }
+        html! {
+            @if let Some(action) = actions::named(id).filter(|action| self.may(action)) {
+                a .button .danger[action.destroys] href=(target) { (label) @if !of.is_empty() { span .unseen { " " (of) } } }
+            }
+        }
     }
 
     pub(super) fn volume(&self, name: &str) -> Option<&VolumeView> {

@@ -4,7 +4,7 @@ use cairn_api::status::VolumeHealth;
 use cairn_client::problems;
 use maud::{Markup, html};
 
-use super::parts::{link, severity};
+use super::parts::{link, prose, severity};
 use super::{Page, Scene};
 use crate::views::ProblemView;
 
@@ -49,7 +49,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         }
         section .card {
             h2 { "What to do" }
-            p .prose { @for (index, part) in runbook.advice.split('`').enumerate() { @if index % 2 == 0 { (part) } @else { code { (part) } } } }
+            p .prose { (prose(&runbook.advice)) }
             p { a .button href=(next.0) { (next.1) } }
         }
     };

@@ -4,7 +4,7 @@ use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
 use super::Scene;
-use super::parts::{NOTHING, badge, bar, latency, link, number, or_nothing, volume_link};
+use super::parts::{NOTHING, WITNESS, badge, bar, latency, link, number, or_nothing, volume_link};
 use crate::views::{ReplicaState, ReplicaView, VolumeView};
 
 /// Rows of the overview's list.
@@ -54,6 +54,7 @@ pub(super) fn table(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
                 }
             }
         }
+        @if volume.replicas.iter().any(|replica| replica.witness) { p .note { (WITNESS) } }
     }
 }
 

@@ -84,7 +84,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         @for name in pools { (pool(scene, name, &history)) }
         div .columns {
             section .card { h2 { "Fullest disks" } (fullest(scene)) }
-            section .card { h2 { "Largest volumes" } (largest(scene)) }
+            section .card { h2 { "Largest volumes" } (largest(scene)) p { a href="kept" { "Snapshots of deleted volumes" } } }
         }
     };
     Page::new("Capacity", "Capacity", body)

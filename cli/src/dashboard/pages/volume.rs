@@ -1,32 +1,27 @@
 //! One volume: its load and what slows it, its space, its replicas, its snapshots and its recovery points.
 
-use std::time::UNIX_EPOCH;
-
 use cairn_api::client::STANDBY;
-use cairn_api::control::{
-    EngineActivity, GetActivityRequest, GetVolumeRequest, ListSnapshotsRequest, Load, RecoveryPoint, Snapshot,
-};
+use cairn_api::control::{EngineActivity, GetActivityRequest, GetVolumeRequest, Load, RecoveryPoint};
 use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use cairn_backup::time_text;
 use maud::{Markup, html};
 
 use super::parts::{bar, figure, health, latency, link, mean, or_nothing, rate, throughput};
-use super::{Page, Scene, backups, load, replicas, slowness};
+use super::{Page, Scene, backups, load, replicas, slowness, snapshots};
 use crate::error::CliError;
 use crate::health::look;
-use crate::views::{LostView, VolumeView, count, size, span};
-
-const SNAPSHOTS: usize = 20;
+use crate::views::{LostView, VolumeView, count, size};
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let Some(volume) = scene.volume(scene.fields.get("name")) else {
         return Page::missing("such volume");
     };
     let load: Load = scene.look.loads.get(&volume.volume_id).copied().unwrap_or_default();
+    let id: String = volume.volume_id.to_string();
     let (causes, own) = (
         slowness::causes(scene, volume, &load),
-        [("volume", volume.name.as_str())],
+        [("volume", volume.name.as_str()), ("id", id.as_str())],
     );
     let traffic = |name: &str, requests: f64, moved: f64, seconds: f64| {
         figure(
@@ -65,9 +60,9 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             section .card { h2 { "Space of each replica" } (space(volume)) }
             section .card { h2 { "Replicas" } (replicas::table(scene, volume)) }
         }
-        section .card { h2 { "Snapshots" } (snapshots(scene, volume)) }
-        section .card { h2 { "Recovery points" } (points(scene, volume)) }
-        p { a href=(link("changes", &own)) { "Audit log of this volume" } }
+        section .card { h2 { "Snapshots" } (snapshots::of(scene, volume)) }
+        section .card { h2 { "Recovery points" } (points(scene, volume, &own)) }
+        p { a href=(link("changes", &own[..1])) { "Audit log of this volume" } }
     };
     Page::new("Volumes", volume.title(), body)
 }
@@ -138,56 +133,12 @@ fn space(volume: &VolumeView) -> Markup {
     }
 }
 
-fn snapshots(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
-    if volume.snapshots == Some(0) {
-        return html! { p .quiet { "It has none." } };
-    }
-    let request = ListSnapshotsRequest {
-        volume: volume.name.clone(),
-        ..Default::default()
-    };
-    let listed: Result<Vec<Snapshot>, CliError> = scene.dashboard.source.ask(async |engines| {
-        let reply = engines.call_once("They cannot be listed", async |client| {
-            client.list_snapshots(request.clone()).await
-        });
-        Ok(reply.await?.into_inner().snapshots)
-    });
-    let mut all: Vec<Snapshot> = match listed {
-        Ok(all) if all.is_empty() => return html! { p .quiet { "It has none." } },
-        Ok(all) => all,
-        Err(error) => return html! { p { (error.what) } },
-    };
-    all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.snapshot_id));
-    let (shown, more): (&[Snapshot], Markup) = scene.page_of(&all, SNAPSHOTS, "volume", &[("name", &volume.name)]);
-    let now_s: u64 = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    html! {
-        table {
-            caption .unseen { (count(all.len(), "snapshot")) }
-            thead { tr {
-                th scope="col" { "Name" } th .wide scope="col" { "Taken" } th .number scope="col" { "Deleting frees" }
-                th scope="col" { span .unseen { "Actions" } }
-            } }
-            tbody {
-                @for snapshot in shown {
-                    @let own = [("volume", volume.name.as_str()), ("snapshot", snapshot.name.as_str())];
-                    tr data-key=(snapshot.snapshot_id) {
-                        th scope="row" { (snapshot.name) }
-                        td .wide { (span(now_s.saturating_sub(snapshot.created_unix_s))) " ago" }
-                        td .number { (size(snapshot.exclusive_bytes)) }
-                        td { div .actions {
-                            (scene.action("restore", "Restore", &snapshot.name, &own)) (scene.action("delete-snapshot", "Delete", &snapshot.name, &own))
-                        } }
-                    }
-                }
-            }
-        }
-        (more)
-    }
-}
-
-fn points(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
+fn points(scene: &Scene<'_>, volume: &VolumeView, own: &[(&str, &str)]) -> Markup {
     if !volume.recovery_points {
-        return html! { p .quiet { "They are off." } };
+        return html! {
+            p .quiet { "They are off. With them, the volume can be reverted to an earlier minute without a snapshot." }
+            (scene.action("points", "Turn them on", "", own))
+        };
     }
     let request: GetVolumeRequest = GetVolumeRequest {
         name: volume.name.clone(),

@@ -118,6 +118,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             }
         }
         (more)
+        p { a href="kept" { "Snapshots of deleted volumes" } }
     };
     Page::new("Volumes", "Volumes", body)
 }

@@ -50,6 +50,8 @@ pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> R
         .args(["dashboard", "--forwarded", "--output=json"])
         .args(args.read_only.then_some("--read-only"));
     command.args(global.on_behalf_of.iter().map(|user| format!("--on-behalf-of={user}")));
+    let name: Option<&str> = args.name.as_deref().or(pod.kubectl.context());
+    command.args(name.filter(|_| takes_name(pod)).map(|name| format!("--name={name}")));
     let (mut server, links) = Running::start(&mut command)?;
     #[cfg(unix)]
     pass_on_termination(server.0.id());
@@ -65,6 +67,12 @@ pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> R
         Output(global.output).show_line(&DashboardView { port: *port, ..link })?;
     }
     server.0.wait().map_err(|error| cannot_run(&error))
+}
+
+/// The command in a pod of release 0.1.0 does not.
+fn takes_name(pod: &Pod) -> bool {
+    let help = pod.cairn(false).args(["dashboard", "--help"]).output();
+    help.is_ok_and(|help| crate::compat::knows_flag(&String::from_utf8_lossy(&help.stdout), "--name <"))
 }
 
 /// Ctrl-C reaches every kubectl, but `kill` only this process, which would leave its port forwarded for good.

@@ -1,0 +1,118 @@
+//! One-time forms. Each form that is shown is kept under a random token, with its subject as it was then.
+//!
+//! Only the first request with a token runs the command. Any other waits for that outcome, and is led to the same page. A token that is
+//! not known, because it is old or from an earlier process, runs nothing.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use super::actions::{Action, Draft};
+use super::runner::{Complaint, Outcome, Runner};
+use super::source::Source;
+use super::subject::Subject;
+use super::{Fields, access};
+use crate::error::{CliError, Kind};
+
+/// Far more than people have open.
+const FORMS_MAX: usize = 512;
+
+pub(super) struct Form {
+    pub(super) token: String,
+    pub(super) action: &'static Action,
+    /// The fields that name its subject, with that one's id.
+    pub(super) link: Fields,
+    pub(super) subject: Subject,
+    pub(super) sent: OnceLock<Sent>,
+}
+
+pub(super) struct Sent {
+    /// The form's link, and the inputs that were changed.
+    pub(super) fields: Fields,
+    pub(super) outcome: Outcome,
+}
+
+/// Fails if the link's id is not that of what has its name now.
+fn examine(source: &Arc<Source>, action: &Action, link: &Fields) -> Result<Subject, CliError> {
+    let subject: Subject = (action.examine)(source, link)?;
+    if [subject.id.as_str(), ""].contains(&link.get("id")) {
+        return Ok(subject);
+    }
+    let what: String = format!(
+        "this form is for an earlier {0}, and the present {0} is another one",
+        subject.name
+    );
+    Err(CliError::new(Kind::Conflict, what, ""))
+}
+
+impl Form {
+    /// With what somebody has typed, of which only the inputs count.
+    pub(super) fn draft(&self, typed: &Fields) -> Draft<'_> {
+        Draft::new(self.action, &self.subject, &self.link, typed)
+    }
+
+    /// Says whether it was sent for the first time.
+    pub(super) fn send(&self, source: &Arc<Source>, runner: &Runner, typed: &Fields) -> bool {
+        let mut is_first: bool = false;
+        self.sent.get_or_init(|| {
+            is_first = true;
+            let draft: Draft<'_> = self.draft(typed);
+            let outcome: Outcome = match self.check(source, &draft, typed.get("confirm")) {
+                Ok(words) => runner.run(&words),
+                Err(why) => Outcome::Refused(Complaint::new(&why)),
+            };
+            if !matches!(outcome, Outcome::Refused(_)) {
+                source.look_anew();
+            }
+            Sent {
+                fields: draft.fields,
+                outcome,
+            }
+        });
+        is_first
+    }
+
+    fn check(&self, source: &Arc<Source>, draft: &Draft<'_>, confirmation: &str) -> Result<Vec<String>, String> {
+        let words: Vec<String> = draft.check(confirmation)?;
+        let now: Subject = examine(source, self.action, &self.link).map_err(|error| error.what)?;
+        if !now.agrees_with(&self.subject) {
+            return Err("It has changed since the form was opened. Check the form, and send it again".to_owned());
+        }
+        Ok(words)
+    }
+}
+
+/// The newest last.
+#[derive(Default)]
+pub(super) struct Forms(Mutex<VecDeque<Arc<Form>>>);
+
+impl Forms {
+    pub(super) fn open(
+        &self,
+        source: &Arc<Source>,
+        action: &'static Action,
+        query: &Fields,
+    ) -> Result<Arc<Form>, CliError> {
+        let subject: Subject = examine(source, action, query)?;
+        let named = action.given().map(|name| (name, query.get(name)));
+        let link = named.chain([("id", subject.id.as_str())]);
+        let form = Arc::new(Form {
+            token: access::secret()?,
+            action,
+            link: Fields(link.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()),
+            subject,
+            sent: OnceLock::new(),
+        });
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() == FORMS_MAX {
+            all.pop_front();
+        }
+        all.push_back(Arc::clone(&form));
+        Ok(form)
+    }
+
+    /// The one whose token is among these fields.
+    pub(super) fn find(&self, fields: &Fields) -> Option<Arc<Form>> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().find(|form| form.token == fields.get("form")).cloned()
+    }
+}

@@ -1,0 +1,303 @@
+//! What a form acts on, as the engines tell it now. The cached state of the pages may be minutes old.
+//!
+//! It is asked for twice: when the form is shown, and when it is sent. The command runs only if both [agree](Subject::agrees_with), so
+//! it meets no later volume of the same name, and replaces no value that the form did not show.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::labels;
+use cairn_api::reserved::Owner;
+use cairn_api::spec::VolumeSpec;
+use cairn_api::units::ByteSize;
+use cairn_client::Client;
+use tonic::{Response, Status};
+
+use super::Fields;
+use super::source::Source;
+use crate::error::{CliError, Kind};
+use crate::views::{BinEntryView, NodeNames, VolumeView, count, size, time_left};
+
+/// Snapshots that a deletion lists by name.
+const NAMED_MAX: usize = 10;
+
+#[derive(Default)]
+pub(super) struct Subject {
+    /// What people know it by.
+    pub(super) name: String,
+    /// Unlike its name, this is never used again. Empty if there is nothing yet.
+    pub(super) id: String,
+    /// The values with which inputs begin.
+    pub(super) present: BTreeMap<&'static str, String>,
+    /// What the user agrees to by sending the form.
+    pub(super) terms: Vec<String>,
+    /// The flags that those terms need.
+    pub(super) flags: Vec<&'static str>,
+    /// What else is worth knowing, and may change meanwhile.
+    pub(super) remarks: Vec<String>,
+    /// Why the dashboard does not offer the action.
+    pub(super) obstacle: Option<String>,
+}
+
+/// Finds the subject that a link names.
+pub(super) type Examine = fn(&Arc<Source>, &Fields) -> Result<Subject, CliError>;
+
+impl Subject {
+    pub(super) fn agrees_with(&self, other: &Self) -> bool {
+        (&self.id, &self.present, &self.terms, &self.obstacle)
+            == (&other.id, &other.present, &other.terms, &other.obstacle)
+    }
+
+    fn of(volume: &VolumeView) -> Self {
+        Self {
+            name: volume.title().to_owned(),
+            id: volume.volume_id.to_string(),
+            ..Self::default()
+        }
+    }
+
+    /// Asks the meta leader whether it would go to the bin, since only that knows its own default.
+    fn add_fate(&mut self, source: &Source, volume: &str, snapshot: &str) -> Result<(), CliError> {
+        let request = api::PlanDeletionRequest {
+            volume: volume.to_owned(),
+            snapshot: snapshot.to_owned(),
+        };
+        let term: String = match ask(source, async |client| client.plan_deletion(request.clone()).await) {
+            Ok(api::DeletionPlan { bin_s: 0 }) => {
+                // For a worker's snapshot, this flag would also override the protection of a standby's last round.
+                self.flags.extend((!Owner::of(snapshot).is_worker()).then_some("--now"));
+                "It does not go to the bin: this cannot be undone.".to_owned()
+            }
+            Ok(plan) => format!(
+                "It goes to the bin for {}, and can be undeleted there.",
+                time_left(plan.bin_s)
+            ),
+            Err(error) if error.code.is_some_and(cairn_api::compat::is_unsupported) => {
+                "Until all engines are upgraded, they cannot tell whether it goes to the bin. Assume that this cannot be undone."
+                    .to_owned()
+            }
+            Err(error) => return Err(error),
+        };
+        self.terms.push(term);
+        Ok(())
+    }
+}
+
+fn ask<T>(source: &Source, request: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>) -> Result<T, CliError> {
+    source.ask(async |engines| Ok(engines.call("the form cannot be used", request).await?.into_inner()))
+}
+
+fn gone(name: &str) -> CliError {
+    CliError::new(Kind::NotFound, format!("there is no {name}"), "")
+}
+
+fn volume_of(source: &Source, fields: &Fields) -> Result<VolumeView, CliError> {
+    let request = api::GetVolumeRequest {
+        name: fields.get("volume").to_owned(),
+    };
+    let volume: api::Volume = ask(source, async |client| client.get_volume(request.clone()).await)?;
+    Ok(VolumeView::new(&volume, &NodeNames::new()))
+}
+
+fn is_bound(volume: &VolumeView) -> bool {
+    volume.claim.is_some() && !volume.labels.contains_key(labels::ORPHANED)
+}
+
+/// With a unit, unless that would round it.
+fn exact(bytes: u64) -> String {
+    let text: String = ByteSize(bytes).to_string().replace(' ', "");
+    if text.parse() == Ok(ByteSize(bytes)) {
+        text
+    } else {
+        bytes.to_string()
+    }
+}
+
+pub(super) fn volume(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    Ok(Subject::of(&volume_of(source, fields)?))
+}
+
+pub(super) fn volume_size(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let volume: VolumeView = volume_of(source, fields)?;
+    let of_pvc: &str =
+        "This volume belongs to a Kubernetes PVC, which would not reflect this change. Expand the PVC instead.";
+    Ok(Subject {
+        present: [("size", exact(volume.size_bytes))].into(),
+        terms: Vec::from_iter(is_bound(&volume).then(|| of_pvc.to_owned())),
+        remarks: vec![format!("Its size is {}.", ByteSize(volume.size_bytes))],
+        ..Subject::of(&volume)
+    })
+}
+
+pub(super) fn volume_limits(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let volume: VolumeView = volume_of(source, fields)?;
+    let spec: VolumeSpec = VolumeSpec::from_labels(&volume.labels);
+    let rules: [Option<String>; 2] = [
+        spec.iops_per_gib.flatten().map(|rule| format!("{} IOPS", rule.each)),
+        spec.bandwidth_per_gib
+            .flatten()
+            .map(|rule| format!("{}/s", ByteSize(rule.each))),
+    ];
+    let term = |each: String| format!("It gets {each} for each GiB of its size. A new value replaces that rule.");
+    let or_none = |limit: Option<String>| limit.unwrap_or_else(|| "none".to_owned());
+    Ok(Subject {
+        present: [
+            ("iops", or_none(volume.limits.iops.map(|iops| iops.to_string()))),
+            ("bandwidth", or_none(volume.limits.bytes_per_s.map(exact))),
+        ]
+        .into(),
+        terms: rules.into_iter().flatten().map(term).collect(),
+        ..Subject::of(&volume)
+    })
+}
+
+pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let volume: VolumeView = volume_of(source, fields)?;
+    let mut subject: Subject = Subject::of(&volume);
+    if is_bound(&volume) {
+        subject.obstacle = Some("This volume belongs to a Kubernetes PVC. Delete the PVC instead.".to_owned());
+        return Ok(subject);
+    }
+    subject.add_fate(source, &volume.name, "")?;
+    subject.terms.extend(volume.replication.iter().map(|own| {
+        format!(
+            "It is a member of the copy {}, which cannot replicate it once it is deleted.",
+            own.copy
+        )
+    }));
+    let request = api::ListSnapshotsRequest {
+        volume: volume.name.clone(),
+        without_space: true,
+        ..Default::default()
+    };
+    let all: Vec<api::Snapshot> = ask(source, async |client| client.list_snapshots(request.clone()).await)?.snapshots;
+    // Those of backups and copies are renewed all the time, and the command deals with them if there are no others.
+    let names: Vec<&str> = all
+        .iter()
+        .map(|own| own.name.as_str())
+        .filter(|name| !Owner::of(name).is_worker())
+        .collect();
+    if !names.is_empty() {
+        let more: &str = if names.len() > NAMED_MAX { " and others" } else { "" };
+        let newest: String = names[names.len().saturating_sub(NAMED_MAX)..].join(", ");
+        subject
+            .terms
+            .push(format!("It has {}: {newest}{more}.", count(names.len(), "snapshot")));
+        subject.present.insert("snapshots", "keep-snapshots".to_owned());
+    }
+    subject.remarks.extend(
+        volume
+            .allocated_bytes
+            .map(|bytes| format!("It contains {} of data.", ByteSize(bytes))),
+    );
+    subject.remarks.extend(
+        volume
+            .attached_to
+            .iter()
+            .map(|user| format!("It is attached to {user}.")),
+    );
+    Ok(subject)
+}
+
+pub(super) fn snapshot(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let request = api::GetSnapshotRequest {
+        volume: fields.get("volume").to_owned(),
+        name: fields.get("snapshot").to_owned(),
+    };
+    let snapshot: api::Snapshot = ask(source, async |client| client.get_snapshot(request.clone()).await)?;
+    Ok(Subject {
+        name: format!("{}@{}", snapshot.volume, snapshot.name),
+        id: snapshot.snapshot_id.to_string(),
+        remarks: vec![format!(
+            "It was taken at {}.",
+            cairn_backup::time_text(snapshot.created_unix_s)
+        )],
+        ..Subject::default()
+    })
+}
+
+pub(super) fn snapshot_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let mut subject: Subject = snapshot(source, fields)?;
+    subject.add_fate(source, fields.get("volume"), fields.get("snapshot"))?;
+    Ok(subject)
+}
+
+pub(super) fn bin_entry(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let all: api::BinEntries = ask(source, async |client| {
+        client.list_bin(api::ListBinRequest::default()).await
+    })?;
+    let is_meant = |own: &BinEntryView| own.name() == fields.get("entry") && own.id.to_string() == fields.get("id");
+    let entry: Option<BinEntryView> = all.entries.iter().map(BinEntryView::new).find(is_meant);
+    let entry: BinEntryView = entry.ok_or_else(|| gone("such entry in the bin"))?;
+    let (bytes, deleted): (String, String) = (
+        size(Some(entry.size_bytes)),
+        cairn_backup::time_text(entry.deleted_unix_s),
+    );
+    let of_pvc =
+        |claim: &String| format!("It belonged to the PVC {claim}, which only `kubectl cairn undelete` brings back.");
+    Ok(Subject {
+        name: entry.name(),
+        id: entry.id.to_string(),
+        remarks: [format!(
+            "It has the ID {} and a size of {bytes}, and was deleted at {deleted}.",
+            entry.id
+        )]
+        .into_iter()
+        .chain(entry.claim.iter().filter(|_| entry.snapshot.is_none()).map(of_pvc))
+        .collect(),
+        present: [("new", entry.snapshot.unwrap_or(entry.volume))].into(),
+        ..Subject::default()
+    })
+}
+
+pub(super) fn node(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let request = api::GetHealthRequest { without_leader: true };
+    let health: api::Health = ask(source, async |client| client.get_health(request).await)?;
+    let node = health
+        .nodes
+        .into_iter()
+        .find(|own| own.name == fields.get("node") && !own.gone);
+    let node: api::NodeHealth = node.ok_or_else(|| gone("such node"))?;
+    let term: Option<&str> = match (node.retiring, node.holders.is_empty()) {
+        (true, _) => Some("It is being retired."),
+        (_, false) => Some("A drain of it has been requested."),
+        _ => None,
+    };
+    Ok(Subject {
+        name: node.name,
+        id: node.node_id,
+        terms: Vec::from_iter(term.map(str::to_owned)),
+        ..Subject::default()
+    })
+}
+
+/// Its command has the disk's id, so the cached state will do.
+pub(super) fn disk(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
+    let (seen, _) = source.seen();
+    let mut disks = seen
+        .iter()
+        .flat_map(|seen| &seen.look.cluster.nodes)
+        .flat_map(|node| &node.disks);
+    let disk = disks
+        .find(|disk| disk.disk_id == fields.get("disk"))
+        .ok_or_else(|| gone("such disk"))?;
+    Ok(Subject {
+        name: format!("{}:{}", disk.node, disk.path),
+        id: disk.disk_id.clone(),
+        ..Subject::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_present_value_is_never_rounded() {
+        assert_eq!(
+            [3 << 29, 100 << 20, 10_000_003_072].map(exact),
+            ["1.5GiB", "100MiB", "10000003072"]
+        );
+    }
+}
