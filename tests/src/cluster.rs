@@ -58,6 +58,8 @@ pub struct ClusterOptions {
     pub is_certified: bool,
     /// After how many seconds a missing disk is lost, if that is not to be as usual.
     pub lost_after_s: Option<u64>,
+    /// How many seconds a write waits on a full disk; `None` for the engines' default, which is too long for tests that fill disks.
+    pub full_wait_s: Option<u64>,
     /// After how long disks are balanced, if not as usual.
     pub balance_after_s: Option<u64>,
     /// The zones of the first engines.
@@ -86,6 +88,7 @@ impl Default for ClusterOptions {
             tls: None,
             is_certified: false,
             lost_after_s: None,
+            full_wait_s: Some(2),
             balance_after_s: None,
             zones: Vec::new(),
             pools: Vec::new(),
@@ -547,6 +550,7 @@ fn is_kept(dir: &Path) -> bool {
 fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Config> {
     let name: String = ('a'..='z').nth(index).map_or_else(|| format!("n{index}"), String::from);
     let fabric = options.fabric.as_ref();
+    let full_wait: Option<String> = options.full_wait_s.map(|seconds| format!("full_wait_s = {seconds}\n"));
     Ok(Config {
         address: fabric.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |fabric| fabric.address(index)),
         namespace: fabric.map(|fabric| fabric.namespace(index)),
@@ -555,7 +559,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         data: ports::free()?,
         data_address: None,
         data_advertised: None,
-        settings: options.settings.to_owned(),
+        settings: full_wait.unwrap_or_default() + options.settings,
         master_keys: None,
         vault: None,
         flatten_rate: None,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::crds::EngineSpec;
 
-/// Linux gives a filesystem up that is refused a write.
+/// The engines' own default. It is written out because a pinned engine of 0.1.0 would wait for only two seconds.
 const FULL_WAIT_S: u32 = 60;
 
 fn lines<const N: usize>(settings: [(&str, Option<u32>); N], value: fn(u32) -> String) -> String {

@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Failure, Load, Plan};
 use cairn_tests::metrics::Page;
-use cairn_tests::nbd::{Client, wire};
+use cairn_tests::nbd::{Client, Command, wire};
 use cairn_tests::small::SmallFilesystem;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, verify, wait};
 
@@ -62,6 +62,42 @@ fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
         cluster.leader("v")?;
         let verified = verify::region(&cluster.engines[1].nbd_tcp(), "v", &mut ledger)?;
         verify::expect_clean(&verified.mismatches)
+    })
+}
+
+#[test]
+fn by_default_a_write_to_a_full_disk_outlasts_the_deletion_of_another_volume() -> Result<()> {
+    const MIB: u32 = 1 << 20;
+    let options = ClusterOptions {
+        engines: 1,
+        disk_bytes: 64 << 20,
+        full_wait_s: None,
+        ..ClusterOptions::default()
+    };
+    with_fresh(&options, |cluster| {
+        let data = vec![7; MIB as usize];
+        let open = |name: &str| {
+            cluster.create_volume(name, 32 << 20)?;
+            Client::connect(&cluster.engines[0].nbd_tcp(), name)
+        };
+        let (mut old, mut new) = (open("old")?, open("new")?);
+        (0..16).try_for_each(|mib| old.write(mib << 20, &data))?;
+        old.disconnect()?;
+        for mib in 0..24 {
+            new.send(Command::Write, 0, mib << 20, MIB, &data)?;
+            match new.receive_within(Duration::from_secs(5))? {
+                Some(reply) => ensure!(reply.error == 0, "MiB {mib} has failed without waiting"),
+                None => {
+                    cluster.json(&["volume", "delete", "old", "--now", "--force"])?;
+                    ensure!(
+                        new.receive()?.error == 0,
+                        "MiB {mib} has failed although space was freed"
+                    );
+                    return (mib + 1..24).try_for_each(|mib| new.write(mib << 20, &data));
+                }
+            }
+        }
+        anyhow::bail!("the disk has not filled")
     })
 }
 

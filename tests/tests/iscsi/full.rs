@@ -14,7 +14,7 @@ fn a_write_to_a_full_disk_fails_before_its_initiator_would_abort_it() -> Result<
         engines: 1,
         disk_bytes: 128 << 20,
         iscsi_host: Some("127.0.0.1"),
-        settings: "full_wait_s = 3600",
+        full_wait_s: Some(3600),
         ..ClusterOptions::default()
     };
     with_fresh(&options, |cluster| {

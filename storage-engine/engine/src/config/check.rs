@@ -21,8 +21,8 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 const CONTROL_LISTEN: &str = "127.0.0.1:7400";
 const DATA_LISTEN: &str = "127.0.0.1:7401";
-/// How long writes wait on a full disk if nothing is set: who copies wants to know soon.
-const FULL_WAIT: Duration = Duration::from_secs(2);
+/// How long writes wait on a full disk if nothing is set. A refused write can shut a filesystem down.
+const FULL_WAIT: Duration = Duration::from_secs(60);
 /// The longest that they may be made to wait.
 const FULL_WAIT_S_MAX: u64 = 3600;
 const LEVEL: &str = "info";
