@@ -22,7 +22,8 @@ fn message(node: NodeId) -> Vec<u8> {
     bytes
 }
 
-/// Whether the network works within a round. A stopping engine refuses or closes the connection, which shows that it does.
+/// Whether the network works within a round. A stopping engine closes the connection, which shows that it does. A
+/// refusal does not: it may come from a firewall, and an engine listens here for as long as its control API answers.
 pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     let [control, data]: [Option<&str>; 2] =
         [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
@@ -38,10 +39,7 @@ pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     let is_closed = |error: io::Error| {
         matches!(
             error.kind(),
-            ErrorKind::ConnectionRefused
-                | ErrorKind::ConnectionReset
-                | ErrorKind::BrokenPipe
-                | ErrorKind::UnexpectedEof
+            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
         )
     };
     tokio::time::timeout(ROUND, exchange)
@@ -58,4 +56,38 @@ pub(crate) async fn answer(own: NodeId, mut stream: TcpStream) -> io::Result<()>
     }
     let _closed: io::Result<u8> = stream.read_u8().await;
     Err(io::Error::other("it probes for another node at this address"))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::features::RULES;
+    use cairn_catalogue::samples::record;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_connection_is_a_failed_probe() {
+        let socket: TcpSocket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let node: NodeRecord = NodeRecord {
+            control_address: "control.invalid:1".to_owned(),
+            data_address: socket.local_addr().unwrap().to_string(),
+            rules: RULES,
+            ..record(1)
+        };
+        assert!(!reaches(&node).await);
+        let listener = socket.listen(1).unwrap();
+        let id: NodeId = node.id;
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let _ = answer(id, stream).await;
+            }
+        });
+        let mut rounds: u32 = 0;
+        while !reaches(&node).await {
+            rounds += 1;
+            assert!(rounds < 30, "a port that answers is not reached");
+        }
+    }
 }
