@@ -39,7 +39,7 @@ fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
 
 fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
     let (status, reason, message) = match Health::parse(&volume.health) {
-        Some(Health::Healthy | Health::Creating | Health::Deleting) => return None,
+        Some(Health::Healthy | Health::Corrupt | Health::Creating | Health::Deleting) => return None,
         Some(Health::Unavailable) if volume.witness_full => (
             VolumeHealthErrorType::Inaccessible,
             "WitnessFull",
@@ -71,7 +71,7 @@ mod tests {
     fn a_loss_is_told_while_the_volume_itself_has_it() {
         let told = |volume_bytes: u64| {
             let volume: api::Volume = api::Volume {
-                health: "healthy".to_owned(),
+                health: "corrupt".to_owned(),
                 lost: Some(api::LostBlocks {
                     volume_bytes,
                     ..api::LostBlocks::default()

@@ -40,7 +40,7 @@ pub struct VolumeView {
     pub limits: LimitsView,
     /// `creating`, `ready`, `deleting` or `unknown`.
     pub state: String,
-    /// `healthy`, `degraded`, `unavailable`, `creating` or `deleting`.
+    /// `healthy`, `corrupt`, `degraded`, `unavailable`, `creating` or `deleting`.
     pub health: String,
     /// Its lost blocks, as its leader lists them.
     #[serde(skip_serializing_if = "Option::is_none")]

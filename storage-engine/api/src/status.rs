@@ -40,11 +40,13 @@ string_enum! {
         Unavailable = "unavailable",
         /// A replica is missing or behind.
         Degraded = "degraded",
+        /// All replicas are up to date, but the volume or a snapshot has lost blocks.
+        Corrupt = "corrupt",
         /// No quorum of its replicas has been created yet.
         Creating = "creating",
         /// Its replicas are being deleted.
         Deleting = "deleting",
-        /// All replicas are up to date.
+        /// All replicas are up to date, and no block is lost.
         Healthy = "healthy",
     }
 }

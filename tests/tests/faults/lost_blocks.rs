@@ -118,6 +118,8 @@ pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOn
     cluster.start_engines()?;
     cluster.wait_ready()?;
     lists(cluster, &range(true, &["s"]))?;
+    scene::healthy(cluster)?;
+    ensure!(cluster.volume(VOLUME)?["health"] == "corrupt");
     let without_pass: Ran = cluster.run(&scrub[..2])?;
     ensure!(without_pass.code == Some(1), "{}", without_pass.text());
     let shown: String = ok(cluster, "volume show v")?.stdout;

@@ -90,11 +90,12 @@ pub(crate) fn progresses(load: &Load) -> Result<()> {
     load.goes_on(300, TIMEOUT)
 }
 
-/// Waits until all replicas answer and have caught up.
+/// Waits until all replicas answer and have caught up. The health must also say whether blocks are lost.
 pub(crate) fn healthy(cluster: &Cluster) -> Result<()> {
     wait::until("the volume is healthy", TIMEOUT, || {
         let volume = cluster.volume(VOLUME)?;
-        ensure!(volume["health"] == "healthy", "its health is {}", volume["health"]);
+        let expected = if volume["lost"].is_null() { "healthy" } else { "corrupt" };
+        ensure!(volume["health"] == expected, "its health is {}", volume["health"]);
         let replicas = volume["replicas"].as_array().context("no replicas")?;
         let behind = replicas
             .iter()

@@ -115,7 +115,7 @@ pub(super) fn severity(id: &str, severity: Severity) -> Markup {
 pub(super) fn health_tone(health: &str) -> &'static str {
     match VolumeHealth::parse(health) {
         Some(VolumeHealth::Healthy) => "good",
-        Some(VolumeHealth::Degraded) => "critical",
+        Some(VolumeHealth::Degraded | VolumeHealth::Corrupt) => "critical",
         Some(VolumeHealth::Unavailable) => "critical solid",
         _ => "notice",
     }

@@ -75,7 +75,7 @@ pub(crate) async fn watch(
         reply
             .volumes
             .iter()
-            .filter(|volume| volume.health != VolumeHealth::Healthy)
+            .filter(|volume| volume.health != VolumeHealth::Healthy && volume.health != VolumeHealth::Corrupt)
             .map(|volume| GroupId(volume.volume_id)),
     );
     Ok(reply)

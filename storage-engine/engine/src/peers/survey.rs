@@ -587,7 +587,10 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
         && volume.set_aside_nodes.is_empty()
         && all as usize >= Shape::wanted(replicas_wanted as usize).members()
     {
-        VolumeHealth::Healthy
+        match volume.lost {
+            Some(_) => VolumeHealth::Corrupt,
+            None => VolumeHealth::Healthy,
+        }
     } else if (serving * 2 > all || volume.one_copy) && !volume.witness_full {
         VolumeHealth::Degraded
     } else {
