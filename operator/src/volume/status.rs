@@ -133,7 +133,7 @@ pub(super) fn healthy(volume: &Volume) -> Finding {
             "Healthy",
             State::Bad,
             "OneCopy",
-            "its volume goes on without its second replica: only one has its data",
+            "only one replica of its volume has all its data",
         ),
         Some(VolumeHealth::Degraded) => Finding::new(
             "Healthy",

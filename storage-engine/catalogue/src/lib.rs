@@ -58,6 +58,7 @@ mod quorum;
 pub mod quota;
 mod rebuilds;
 mod records;
+pub mod redundancy;
 mod remains;
 pub mod salvage;
 #[cfg(any(test, feature = "samples"))]

@@ -63,7 +63,7 @@ const CATALOGUE_ROWS: Rows = &[
     ],
     &["journal"],
     &["codec", "limits", "observation", "quota"],
-    &["layout", "quorum"],
+    &["layout", "quorum", "redundancy"],
     &["commands", "compaction", "placement"],
     &["decide"],
     &["donors", "planner", "salvage", "samples"],

@@ -95,7 +95,7 @@ pub struct VolumeSpace {
     pub lost_blocks: u64,
     /// Writes wait, because a replica is missing and the witness is full.
     pub is_witness_full: bool,
-    /// It has gone on without its second replica.
+    /// It should have several full copies, and has one.
     pub has_one_copy: bool,
     /// Replicas that differ from the version that clients use.
     pub replicas_set_aside: usize,

@@ -10,6 +10,7 @@ use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::ReplicaReport;
+use cairn_catalogue::redundancy::{self, Presence};
 use cairn_catalogue::shape::Shape;
 use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
@@ -557,6 +558,12 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             .name()
             .to_owned();
     }
+    // Last, because the health takes only the leader's word that it needs no other vote.
+    message.one_copy |= redundancy::has_one_copy(catalogue, volume, |replica| match survey.replicas.get(&replica) {
+        Some(status) if status.role == MemberRole::Damaged => Presence::Destroyed,
+        status if is_alive(status) => Presence::Present,
+        _ => Presence::Absent,
+    });
     message
 }
 

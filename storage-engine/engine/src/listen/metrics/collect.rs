@@ -101,7 +101,7 @@ const VOLUME_GAUGES: [(&str, &str, ReadVolume); 11] = [
     ),
     (
         "cairn_volume_one_copy",
-        "1 while a volume with two replicas goes on without one of them and without its witness",
+        "1 while a volume that should have several full copies has only one",
         |volume| volume.has_one_copy.into(),
     ),
     (

@@ -13,7 +13,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_catalogue::redundancy::{self, Presence};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Role};
 use prometheus_client::encoding::text::encode;
@@ -75,11 +76,8 @@ async fn ask_volumes(engine: &Engine) {
             size_blocks: status.size_blocks,
             space: status.space,
             is_witness_full: status.is_witness_full,
-            has_one_copy: status.has_one_copy()
-                && view
-                    .volumes
-                    .get(&status.spec.group)
-                    .is_some_and(VolumeRecord::relies_on_witness),
+            has_one_copy: (view.volumes.get(&status.spec.group))
+                .is_some_and(|volume| has_one_copy(&view, volume, &status)),
             replicas_set_aside: (view.volumes.get(&status.spec.group))
                 .map_or(0, |own| own.member_changes.set_aside.len()),
             lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
@@ -97,6 +95,14 @@ async fn ask_volumes(engine: &Engine) {
         (status.spec.group, space)
     };
     engine.metrics.volumes_told(led.map(space).collect());
+}
+
+fn has_one_copy(view: &Catalogue, volume: &VolumeRecord, leader: &GroupStatus) -> bool {
+    let presence = |replica: ReplicaId| match leader.membership.is_voter(replica) && !leader.silent.contains(&replica) {
+        true => Presence::Present,
+        false => Presence::Absent,
+    };
+    (leader.has_one_copy() && volume.relies_on_witness()) || redundancy::has_one_copy(view, volume, presence)
 }
 
 async fn ready(State(shared): State<Shared>) -> Response {
