@@ -1,11 +1,15 @@
 //! Data locality: moves a replica to the node that has used its volume for a while.
 //!
 //! Such a move never worsens the spread, and rebalancing leaves that replica alone. So the two cannot undo each other's moves.
+//!
+//! A witness on that node moves away first. Without a spare node for it, nothing moves: the witness would have to be dropped, and for
+//! the whole copy the volume would stop with either replica, which is too much to risk for faster reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_core::event::Member;
 
 use super::targets::Targets;
 use super::{Proposal, Settings, needs};
@@ -34,32 +38,54 @@ pub(super) fn user(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>)
     })
 }
 
+/// The disks on these nodes that a member could move to, without filling them or worsening the spread.
+fn disks_for(
+    targets: &Targets<'_>,
+    group: &Group<'_>,
+    member: &Member,
+    is_meant: impl Fn(NodeId) -> bool,
+) -> BTreeSet<DiskId> {
+    let beside: Vec<&Candidate<'_>> = targets.beside(group, member);
+    let shared: Option<(usize, usize)> = targets.layout.disks.get(&member.disk).map(|own| own.shared(&beside));
+    let disks = targets.layout.disks.values();
+    disks
+        .filter(|own| is_meant(own.node.id) && !own.node.drain.is_requested() && Some(own.shared(&beside)) <= shared)
+        .map(|own| own.disk.id)
+        .filter(|disk| !targets.would_fill(*disk, targets.seen.copied_bytes(group, member)))
+        .collect()
+}
+
 fn begin<'a>(targets: &mut Targets<'a>, group: &Group<'a>, node: NodeId) -> Option<Command> {
-    group
+    let mut replicas = group.members.iter().rev().filter(|member| !member.is_witness());
+    replicas.find_map(|member| {
+        let disks: BTreeSet<DiskId> = disks_for(targets, group, member, |own| own == node);
+        let begun = targets.begin(group, member, targets.pool(group), |own| disks.contains(&own.disk.id));
+        Some(begun.ok()??.0)
+    })
+}
+
+/// Moves the witness to another node, if a replica could then move to the one that it leaves.
+fn move_witness<'a>(targets: &mut Targets<'a>, group: &Group<'a>, witness: &Member) -> Option<Command> {
+    let pool: Option<&str> = targets.pool(group);
+    let disks: BTreeSet<DiskId> = disks_for(targets, group, witness, |own| own != witness.node);
+    let (node, disk) = targets
+        .best(group, witness, pool, |own| disks.contains(&own.disk.id))
+        .ok()?
+        .place();
+    let mut after: Group<'a> = group.clone();
+    after.members.retain(|member| member != witness);
+    after.members.push(Member { node, disk, ..*witness });
+    after
         .members
         .iter()
-        .rev()
         .filter(|member| !member.is_witness())
-        .find_map(|member| {
-            let beside: Vec<&Candidate<'a>> = targets.beside(group, member);
-            let shared: (usize, usize) = targets.layout.disks.get(&member.disk)?.shared(&beside);
-            let there = targets
-                .layout
-                .disks
-                .values()
-                .filter(|own| own.node.id == node && !own.node.drain.is_requested());
-            let disks: BTreeSet<DiskId> = there
-                .filter(|own| own.shared(&beside) <= shared)
-                .map(|own| own.disk.id)
-                .filter(|disk| !targets.would_fill(*disk, targets.seen.stored_bytes(group)))
-                .collect();
-            Some(
-                targets
-                    .begin(group, member, targets.pool(group), |own| disks.contains(&own.disk.id))
-                    .ok()??
-                    .0,
-            )
-        })
+        .find(|member| {
+            let disks: BTreeSet<DiskId> = disks_for(targets, &after, member, |own| own == witness.node);
+            targets
+                .candidates(&after, member, pool, |own| disks.contains(&own.disk.id))
+                .is_ok()
+        })?;
+    Some(targets.begin(group, witness, pool, |own| own.disk.id == disk).ok()??.0)
 }
 
 impl Followers {
@@ -73,7 +99,7 @@ impl Followers {
                 continue;
             };
             let since: Option<Duration> = before.get(&(group.id, node)).copied();
-            if group.is_on(node) {
+            if group.all().any(|member| member.node == node && !member.is_witness()) {
                 // Only now, since a proposal may be lost.
                 self.moved.extend(since.map(|_| (group.id, now)));
                 continue;
@@ -86,7 +112,11 @@ impl Followers {
                 && !targets.moving.contains(&group.id)
                 && needs::of_group(targets, &group).is_empty()
             {
-                proposals.extend(begin(targets, &group, node).map(|command| (command, "the volume follows its user")));
+                let command: Option<Command> = match group.members.iter().find(|member| member.node == node) {
+                    Some(witness) => move_witness(targets, &group, witness),
+                    None => begin(targets, &group, node),
+                };
+                proposals.extend(command.map(|command| (command, "the volume follows its user")));
             }
         }
         proposals
