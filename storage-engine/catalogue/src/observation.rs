@@ -50,6 +50,8 @@ pub struct ReplicaReport {
     pub snapshotted_bytes: u64,
     /// Its disk has no room for what it needs to keep up.
     pub lacks_room: bool,
+    /// It hears from no leader, and campaigns.
+    pub is_candidate: bool,
     /// Rises as it receives entries or the leader's state.
     pub progress: u128,
     /// Who uses the volume.
@@ -104,7 +106,9 @@ impl ReplicaReport {
             _ if self.lacks_room => Some("has no space to keep up"),
             (_, None) => Some("knows no leader"),
             (ReplicaRole::Learner, _) => Some(CATCHING_UP),
-            (_, Some(leader)) => leader.lagging.contains(&id).then_some(CATCHING_UP),
+            (_, Some(leader)) if !leader.lagging.contains(&id) => None,
+            _ if self.is_candidate => Some("does not reach its leader"),
+            _ => Some(CATCHING_UP),
         }
     }
 
@@ -129,6 +133,7 @@ impl ReplicaReport {
             allocated_bytes: status.space.allocated * BLOCK_BYTES,
             snapshotted_bytes: (status.space.shared + status.space.snapshots + status.space.merging) * BLOCK_BYTES,
             lacks_room: status.lacking_blocks > 0,
+            is_candidate: status.role == Role::Candidate,
             progress: Self::progress(
                 status.last.get(),
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),

@@ -53,6 +53,16 @@ impl Explanation {
                 self.plan += &format!("; rebuilds are limited to {}/s per disk", ByteSize(rate.get()));
             }
         }
+        let is_missing = |member: &&Member| !member.is_witness() && seen.trouble_with_writes(group, member).is_some();
+        if let Some(missing) = group.members.iter().find(is_missing)
+            && let Some(volume) = group.volume.filter(|volume| volume.relies_on_witness())
+            && volume.origin.as_ref().is_some_and(|origin| !origin.is_released)
+        {
+            self.plan += &format!(
+                "; until the replica on {} is back or rebuilt, its restore or flattening pauses at a quarter of the witness's free space",
+                catalogue.node_name(missing.node)
+            );
+        }
         if leader.is_slowing_writes {
             self.writes += "; they are being slowed so that a rebuild can finish";
         }

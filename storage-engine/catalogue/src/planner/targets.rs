@@ -188,7 +188,7 @@ impl<'a> Targets<'a> {
         };
         keep(
             &|own| pool.is_none_or(|pool| layout::is_in_pool(member.kind, &own.disk.pool, pool)) && is_free(own),
-            &|| format!("no other node has a healthy disk with free space{}: add one", in_pool()),
+            &|| self.why_no_node(group, member, &in_pool()),
         )?;
         keep(&|own| !group.occupies(own.disk.id), &|| NOT_DROPPED_YET.to_owned())?;
         keep(
@@ -223,6 +223,16 @@ impl<'a> Targets<'a> {
             layout::prefer_witness_pool(&mut found, &beside);
         }
         Ok(found)
+    }
+
+    fn why_no_node(&self, group: &Group<'_>, member: &Member, in_pool: &str) -> String {
+        match group.members.iter().find(|own| own.is_witness()) {
+            Some(witness) if !member.is_witness() && self.could_replace_witness(group) => format!(
+                "the only other node with free space{in_pool} is {}, which has the volume's witness: add a node",
+                self.catalogue.node_name(witness.node)
+            ),
+            _ => format!("no other node has a healthy disk with free space{in_pool}: add one"),
+        }
     }
 
     /// A clone's data replica cannot read from a witness, and cannot follow its source to the node of its own witness.

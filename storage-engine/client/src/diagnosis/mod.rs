@@ -13,9 +13,9 @@ mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::control::{IscsiPortal, Tenant, Volume};
+use cairn_api::control::{IscsiPortal, Replica, Tenant, Volume};
 use cairn_api::quota::amount;
-use cairn_api::status::VolumeHealth;
+use cairn_api::status::{MemberRole, VolumeHealth};
 pub use found::Problem;
 use found::{Found, argument};
 pub use nodes::full_in_s;
@@ -32,12 +32,41 @@ fn kept_versions(volume: &Volume) -> String {
     }
 }
 
+/// A replica that campaigns beside a leader answers on the control network, and does not hear from that leader.
+fn broken_links(volume: &Volume) -> String {
+    let is_cut_off = |replica: &&Replica| {
+        replica
+            .status
+            .as_ref()
+            .is_some_and(|own| own.role == MemberRole::Candidate)
+    };
+    let nodes: Vec<&str> = volume
+        .replicas
+        .iter()
+        .filter(is_cut_off)
+        .map(|replica| replica.node.as_str())
+        .collect();
+    match nodes.is_empty() || volume.leader.is_empty() {
+        true => String::new(),
+        false => format!(
+            " (no link from its leader on {} to {})",
+            volume.leader,
+            nodes.join(" or ")
+        ),
+    }
+}
+
 /// A cluster's problems, the most urgent first.
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     let mut found: Found = Found::default();
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
     let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable && !volume.witness_full);
-    found.add_volumes("VolumesUnavailable", ["is unavailable", "are unavailable"], unavailable);
+    found.add_volumes_with(
+        "VolumesUnavailable",
+        ["is unavailable", "are unavailable"],
+        unavailable,
+        broken_links,
+    );
     let differing = with(|volume| !volume.set_aside_nodes.is_empty());
     found.add_volumes_with(
         "ReplicasDiffer",
@@ -60,7 +89,12 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
     nodes::lost(&mut found, &seen.cluster);
     seen.engines.iter().for_each(|one| nodes::engine(&mut found, one));
     let degraded = with(|volume| volume.health == VolumeHealth::Degraded && volume.set_aside_nodes.is_empty());
-    found.add_volumes("VolumesDegraded", ["is degraded", "are degraded"], degraded);
+    found.add_volumes_with(
+        "VolumesDegraded",
+        ["is degraded", "are degraded"],
+        degraded,
+        broken_links,
+    );
     if let Some(first) = seen.health.waiting.first() {
         let sentence: String = format!("Replicas cannot be placed as required: {}", first.text);
         found.add("VolumesWaiting", sentence, &[]);

@@ -37,7 +37,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
     if !seen.cluster.meta_leader.is_empty() && seen.cluster.engine_without(Feature::Spec).is_none() {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
-        found.add_volumes("RestoreStalled", verb, stalled);
+        found.add_volumes_with("RestoreStalled", verb, stalled, super::witnesses::paused_restore);
         for members in reports::copies(&seen.cluster.volumes) {
             copy(found, &members, seen.unix_s);
             // The worker no longer reports on a volume that the primary has dropped.

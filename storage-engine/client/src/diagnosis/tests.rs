@@ -297,6 +297,40 @@ fn commands_name_what_has_the_problem() {
 }
 
 #[test]
+fn a_broken_link_and_the_replica_that_a_restore_waits_for_are_named() {
+    fn add_replica(seen: &mut Observation, role: Option<&str>) {
+        witness(seen, 0);
+        volume(seen).leader = "a".to_owned();
+        volume(seen).replicas.push(api::Replica {
+            node: "b".to_owned(),
+            status: role.map(|role| api::ReplicaStatus {
+                role: role.to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+    }
+    let cut_off: Vec<Problem> = after(|it| {
+        volume(it).health = "degraded".to_owned();
+        add_replica(it, Some("candidate"));
+    });
+    assert_eq!(
+        cut_off[0].sentence,
+        "1 volume is degraded: v (no link from its leader on a to b)"
+    );
+    let paused: Vec<Problem> = after(|it| {
+        restore(it);
+        add_replica(it, None);
+    });
+    assert!(
+        paused[0]
+            .sentence
+            .contains("without the replica on b, a restore pauses"),
+        "{paused:?}"
+    );
+}
+
+#[test]
 fn the_critical_comes_first() {
     let found: Vec<Problem> = after(|it| {
         it.engines[0].writes_slow = true;

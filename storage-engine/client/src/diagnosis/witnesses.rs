@@ -8,6 +8,22 @@ use cairn_api::units::ByteSize;
 use super::found::Found;
 use crate::disks;
 
+/// A remark on a volume whose restore makes no progress, if its witness may be the reason.
+pub(super) fn paused_restore(volume: &Volume) -> String {
+    let missing = volume
+        .replicas
+        .iter()
+        .find(|replica| !replica.witness && replica.status.is_none());
+    missing
+        .filter(|_| volume.witness().is_some())
+        .map_or_else(String::new, |replica| {
+            format!(
+                " (without the replica on {}, a restore pauses to leave the witness's space to writes)",
+                replica.node
+            )
+        })
+}
+
 pub(super) fn all(found: &mut Found, cluster: &ClusterStatus) {
     let full = cluster.volumes.iter().filter(|volume| volume.witness_full);
     let verb: [&str; 2] = ["waits for a full witness", "wait for a full witness"];

@@ -465,6 +465,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         allocated_bytes: status.allocated_bytes,
         snapshotted_bytes: status.shared_bytes + status.snapshot_bytes,
         lacks_room: status.lacking_bytes > 0,
+        is_candidate: status.role == MemberRole::Candidate,
         progress: ReplicaReport::progress(status.last, status.catch_up.map(|catch_up| catch_up.staged_blocks)),
         holder: status.holder.parse().ok(),
         backlogs: status.backlogs.iter().map(backlog).collect(),

@@ -9,9 +9,10 @@ use crate::group::Group;
 use crate::observation::Observation;
 use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
+use crate::redundancy::{self, Presence};
 use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
-use crate::{Command, Fate, MaintenanceCommand, PlacementCommand, PolicyChange};
+use crate::{Command, Fate, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, TenancyCommand, Terms};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 
@@ -24,6 +25,22 @@ impl Scene {
 
     fn shape(&self) -> Shape {
         self.catalogue.volumes[&VOLUME].shape()
+    }
+
+    fn has_one_copy(&self) -> bool {
+        let seen: Observation = self.seen();
+        redundancy::has_one_copy(&self.catalogue, &self.catalogue.volumes[&VOLUME], |replica| {
+            match (self.void.contains(&replica), seen.replicas.contains_key(&replica)) {
+                (true, _) => Presence::Destroyed,
+                (false, true) => Presence::Present,
+                (false, false) => Presence::Absent,
+            }
+        })
+    }
+
+    fn plan_in_words(&self) -> String {
+        let group: Group<'_> = self.catalogue.group(VOLUME).unwrap();
+        self.planner.explain(&self.catalogue, &self.seen(), &group).plan
     }
 
     fn witness_nodes(&self) -> Vec<u8> {
@@ -244,5 +261,112 @@ fn only_its_setting_lets_a_volume_go_on_with_one_copy() {
         };
         scene.run(MaintenanceCommand::SetPolicy { group: VOLUME, change });
         assert_eq!(scene.catalogue.going_alone(node(1)), [VOLUME].into());
+    }
+}
+
+#[test]
+fn one_copy_is_left_from_the_loss_of_a_replica_until_its_successor_has_caught_up() {
+    let mut scene: Scene = with_spare();
+    scene.silence(&[2]);
+    assert!(!scene.has_one_copy(), "it is only offline");
+    scene.lose(&[2]);
+    scene.look(0);
+    assert!(scene.has_one_copy());
+    let joining = scene.catalogue.group(VOLUME).unwrap().coming().next().unwrap().replica;
+    for step in [MoveStep::Join, MoveStep::CatchUp, MoveStep::Switch] {
+        scene.run(Command::AdvanceMove {
+            group: VOLUME,
+            joining,
+            step,
+            revision: scene.catalogue.applied,
+        });
+        assert_eq!(scene.has_one_copy(), step != MoveStep::Switch);
+    }
+    scene.settle();
+    assert!(!scene.has_one_copy());
+    scene.void.insert(joining);
+    assert!(scene.has_one_copy(), "its disk has lost it");
+}
+
+#[test]
+fn one_copy_is_counted_for_every_replica_count() {
+    for (count, lost, expected) in [
+        (1, &[][..], false),
+        (2, &[3], false),
+        (2, &[2], true),
+        (3, &[3], false),
+        (3, &[2, 3], true),
+        (5, &[3, 4, 5], false),
+        (5, &[2, 3, 4, 5], true),
+    ] {
+        let mut scene: Scene = Scene::new(count.max(3), &[&[1]]);
+        if count == 2 {
+            scene.pool(&[3], WITNESS_POOL);
+        }
+        scene.made();
+        scene.set_count(VOLUME, count.into());
+        scene.look(0);
+        assert!(!scene.has_one_copy(), "{count} replicas: it has never had more");
+        scene.settle();
+        scene.lose(lost);
+        assert_eq!(scene.has_one_copy(), expected, "{count} replicas without {lost:?}");
+    }
+}
+
+#[test]
+fn a_rebuild_that_has_only_the_node_of_the_witness_says_so() {
+    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    scene.reach_count(2);
+    let witness: u8 = scene.witness_nodes()[0];
+    scene.lose(&[5 - witness]);
+    scene.settle();
+    let plan: String = scene.plan_in_words();
+    assert!(
+        plan.contains(&format!("is n{witness}, which has the volume's witness")),
+        "{plan}"
+    );
+}
+
+#[test]
+fn the_explanation_of_an_unfinished_volume_names_the_replica_that_it_pauses_for() {
+    let mut scene: Scene = with_spare();
+    scene.clone_of(VOLUME, "clone");
+    let id: GroupId = scene.catalogue.volume_by_name("clone").unwrap().group;
+    scene.set_count(id, 2);
+    let pauses = |scene: &Scene, id: GroupId| {
+        let group: Group<'_> = scene.catalogue.group(id).unwrap();
+        let plan: String = scene.planner.explain(&scene.catalogue, &scene.seen(), &group).plan;
+        plan.contains("until the replica on n2 is back or rebuilt, its restore or flattening pauses")
+    };
+    assert!(!pauses(&scene, id));
+    scene.silence(&[2]);
+    assert!(pauses(&scene, id) && !pauses(&scene, VOLUME));
+}
+
+#[test]
+fn a_witness_makes_way_for_a_replica_that_follows_its_user_and_is_never_missing() {
+    for (nodes, users_pool, follows) in [(4, "default", true), (3, "default", false), (4, WITNESS_POOL, false)] {
+        let mut scene: Scene = Scene::new(nodes, &[&[1]]);
+        scene.reach_count(2);
+        let user: u8 = scene.witness_nodes()[0];
+        scene.pool(&[user], users_pool);
+        let terms: Terms = Terms {
+            follows: true,
+            ..Terms::default()
+        };
+        scene.run(TenancyCommand::SetTerms(VOLUME, Terms::default(), terms));
+        scene.user = Some(node(user));
+        for _ in 0..6 {
+            scene.look(600);
+            scene.end_moves();
+            scene.drop_removed();
+            assert_eq!(scene.shape(), Shape::wanted(2));
+        }
+        assert!(scene.nodes_of(VOLUME).contains(&user));
+        assert_eq!(
+            scene.witness_nodes() != [user],
+            follows,
+            "{nodes} nodes, pool {users_pool}"
+        );
     }
 }
