@@ -178,4 +178,7 @@ pub struct CopyWorkerArgs {
     /// Their replica count [default: the primary's]
     #[arg(long, value_name = "1|2|3|5")]
     pub replicas: Option<u32>,
+    /// The master key of encrypted ones; '' for the cluster's default key [default: the key with the primary's name]
+    #[arg(long, value_name = "NAME")]
+    pub key_name: Option<String>,
 }

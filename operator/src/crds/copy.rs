@@ -11,7 +11,7 @@ pub(crate) enum InitialRole {
     Standby,
 }
 
-/// The PVCs and times count on the primary, and pool and replicas on the standby.
+/// The PVCs and times count on the primary, and pool, replicas and keyName on the standby.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "cairn.storage",
@@ -70,6 +70,9 @@ pub(crate) struct VolumeCopySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 5))]
     pub(crate) replicas: Option<u32>,
+    /// The master key of those that are encrypted. The default is the key with the same name as on the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_name: Option<String>,
 }
 
 /// The observed state.

@@ -209,8 +209,13 @@ fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
         .collect();
     ensure!(has_scratch == [false, false, true], "{has_scratch:?}");
     keys::write(cluster.dir(), 1)?;
-    let ran: Ran = cairn(cluster, "backup restore vault/v moved --zones x").ok()?;
-    ensure!(ran.stderr.contains("has the default master key"), "{}", ran.text());
+    refused(
+        cairn(cluster, "backup restore vault/v moved --zones x"),
+        1,
+        &["team", "--key-name"],
+    )?;
+    ensure!(cluster.volume("moved").is_err());
+    typed(cluster, "backup restore vault/v moved --zones x --key-name=")?;
     for (name, is_in_y, key) in [("same", true, "team"), ("moved", false, "main")] {
         let volume: Value = cluster.volume(name)?;
         ensure!(

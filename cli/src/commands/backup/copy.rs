@@ -37,6 +37,7 @@ fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliEr
         Placement {
             pool: args.pool.clone(),
             replicas: args.replicas,
+            key_name: args.key_name.clone(),
         },
     )
 }

@@ -1,8 +1,9 @@
 //! `cairn backup restore`.
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
+use cairn_api::reason::Reason;
 use cairn_api::spec::{Mutability, SETTINGS, VolumeSpec};
-use cairn_backup::restore::{is_whole, origin_of, pin, under_key_or_default};
+use cairn_backup::restore::{is_whole, origin_of, pin};
 use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Origin, Pin, Repository, check_name};
 
@@ -14,7 +15,10 @@ use crate::output::remark;
 use crate::progress::ByteBar;
 use crate::views::{LackingView, RestoredView};
 
-const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --tenant, --encrypted and --key-name make another kind of volume than was backed up";
+const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --spread, --tenant, --encrypted and --key-name make another kind of volume than was backed up";
+
+const OTHER_KEY: &str =
+    "add the volume's master key to this cluster, or choose another with --key-name ('' for the default key)";
 
 pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &RestoreArgs) -> Result<(), CliError> {
     check_name("volume", new).map_err(to_cli_error)?;
@@ -127,32 +131,20 @@ pub(super) fn create(
     if manifest.subject.cluster != cluster.id() && offered.sleep_target.as_deref() != Some(target) {
         (offered.sleep_target, offered.sleep_after_s) = (None, None);
     }
-    let attempt = |key_name: &str| {
-        let (pin, warning): (Pin, Option<String>) = pin(repository, id)?;
-        warning.inspect(|warning| remark(&format!("warning: {warning}")));
-        let named: VolumeSpec = VolumeSpec {
-            key_name: Some(key_name.to_owned()),
-            ..named.clone()
-        };
-        let wanted: CreateVolumeRequest = CreateVolumeRequest {
-            restore_bytes: manifest.data_bytes(),
-            ..named.creation(new, &offered)
-        };
-        cluster.create_from(repository, &pin, format!("{target}/{id}"), wanted)
+    let (pin, warning): (Pin, Option<String>) = pin(repository, id).map_err(to_cli_error)?;
+    warning.inspect(|warning| remark(&format!("warning: {warning}")));
+    let wanted: CreateVolumeRequest = CreateVolumeRequest {
+        restore_bytes: manifest.data_bytes(),
+        ..named.creation(new, &offered)
     };
-    let own: &str = inherited.key_name.as_deref().unwrap_or_default();
-    let made: Volume = named
-        .key_name
-        .as_deref()
-        .map_or_else(|| under_key_or_default(own, attempt), attempt)
-        .map_err(|error| to_cli_error(error).with_remedy(OTHER_KIND))?;
+    let made: Volume = cluster
+        .create_from(repository, &pin, format!("{target}/{id}"), wanted)
+        .map_err(|error| match error {
+            Error::Refused(Reason::KeyRefused, _) => to_cli_error(error).with_remedy(OTHER_KEY),
+            error => to_cli_error(error).with_remedy(OTHER_KIND),
+        })?;
     let made: Volume = cluster.complete(made, &named).map_err(to_cli_error)?;
-    let mut lacking: VolumeSpec = inherited.changes_from(&VolumeSpec::from(&made));
-    if lacking.key_name.take().is_some() && !own.is_empty() {
-        remark(&format!(
-            "warning: volume '{new}' has the default master key, since {own:?} is not usable here"
-        ));
-    }
+    let lacking: VolumeSpec = inherited.changes_from(&VolumeSpec::from(&made));
     if !lacking.is_empty() {
         remark(&format!(
             "warning: this cluster cannot give volume '{new}' these settings of the original: {lacking}"
@@ -164,17 +156,20 @@ pub(super) fn create(
 /// The settings that a restored volume must have, and those that it gets if the cluster allows them.
 fn settings(id: &BackupId, manifest: &Manifest, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
     let (always, placement): (VolumeSpec, VolumeSpec) = of_backup(&manifest.subject).by_inheritance();
-    // Fewer replicas or other zones than the original had are the user's decision.
+    // Less protection or another master key than the original had is the user's decision.
+    let is_placed_alike: bool = flags.replicas.is_none() && flags.zones.is_none();
     let kept: VolumeSpec = VolumeSpec {
         size_bytes: Some(id.size_bytes),
         replicas: placement.replicas,
         zones: placement.zones.clone(),
+        spread: placement.spread.filter(|is_strict| *is_strict && is_placed_alike),
+        key_name: placement.key_name.clone().filter(|_| flags.encrypted != Some(false)),
         encrypted: always.encrypted.map(|was| was || flags.key_name.is_some()),
         ..always
     };
     let named: VolumeSpec = flags.clone().with_fixed_limits().or(&kept);
     let mut inherited: VolumeSpec = placement.only(|setting| (setting.get)(&named).is_none());
-    inherited.key_name.take_if(|_| named.encrypted != Some(true));
+    inherited.key_name = None;
     (named, inherited)
 }
 

@@ -122,6 +122,7 @@ async fn reconcile(
         Placement {
             pool: copy.spec.pool.clone(),
             replicas: copy.spec.replicas,
+            key_name: copy.spec.key_name.clone(),
         },
     );
     let (wanted, may_create): (Option<Settings>, bool) = (

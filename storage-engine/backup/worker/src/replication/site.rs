@@ -138,11 +138,14 @@ pub(super) fn admit(volume: &api::Volume, operation: Operation) -> Result<()> {
 }
 
 /// As a worker leaves it that is killed right after creating it, or an administrator who has placed it. No round could take back a
-/// larger size, and no tenant loses a volume to another.
-fn is_spare(found: &api::Volume, shape: &Shape, size_bytes: u64) -> bool {
+/// larger size, no tenant loses a volume to another, and no data gets a master key or a sector size that nobody chose.
+fn is_spare(found: &api::Volume, shape: &Shape, size_bytes: u64, placement: &Placement) -> bool {
     let mut states = found.replicas.iter().filter_map(|replica| replica.status.as_ref());
     let primary: Option<String> = settings::read(&shape.notes).and_then(|(_, spec)| spec.tenant);
+    let key: Option<String> = placement.key_for(shape).filter(|name| !name.is_empty());
     found.origin.is_none()
+        && key.is_none_or(|key| found.encryption.as_ref().is_some_and(|own| own.key_name == key))
+        && (found.labels.get(SECTOR_SIZE)).is_none_or(|own| own == standby::sector_size(shape.notes.get(SECTOR_SIZE)))
         && found.size_bytes <= size_bytes
         && (found.encryption.is_some() || !shape.encrypted)
         && tenant_of(found).is_none_or(|own| primary.is_none_or(|primary| primary == own))
@@ -287,7 +290,7 @@ impl Site for ClusterSite {
         }
         let found: api::Volume = self.served(volume)?;
         if !self.is_member(&found) {
-            if !is_spare(&found, shape, size_bytes) || !self.ready_snapshots(volume)?.is_empty() {
+            if !is_spare(&found, shape, size_bytes, &self.placement) || !self.ready_snapshots(volume)?.is_empty() {
                 return Err(Error::Locked(format!(
                     "this cluster has a volume '{volume}' that is not part of the copy: delete it if you do not need it, or end the copy with `cairn copy delete --force`"
                 )));

@@ -10,6 +10,7 @@
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::COPY_CONFIGURED;
+use cairn_api::reason::Reason;
 use cairn_api::spec::{Mutability, PLACEMENTS, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
@@ -25,6 +26,21 @@ pub struct Placement {
     pub pool: Option<String>,
     /// `None` for the primary's count.
     pub replicas: Option<u32>,
+    /// The master key of encrypted ones, empty for the cluster's default. `None` for the key with the name of the primary's.
+    pub key_name: Option<String>,
+}
+
+impl Placement {
+    /// The master key of the standby of an encrypted volume. Empty if the cluster is to choose.
+    pub(super) fn key_for(&self, shape: &Shape) -> Option<String> {
+        let primary = || settings::read(&shape.notes).and_then(|(_, spec)| spec.key_name);
+        self.key_name.clone().or_else(primary).filter(|_| shape.encrypted)
+    }
+}
+
+/// By the value of its label.
+pub(super) fn sector_size(label: Option<&String>) -> &str {
+    label.map_or("4096", String::as_str)
 }
 
 /// The tenant comes later, with [`configure`], so that no quota refuses the creation.
@@ -34,39 +50,31 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
         |(_, spec)| spec,
     );
     let (_, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
-    let create = |key_name: Option<String>| {
-        let named: VolumeSpec = VolumeSpec {
-            size_bytes: Some(size_bytes),
-            replicas: own.replicas.or(Some(shape.replicas)),
-            pool: own.pool.clone(),
-            encrypted: Some(shape.encrypted),
-            key_name,
-            sector_size: primary.sector_size,
-            ..VolumeSpec::default()
-        };
-        let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
-            actor: api::Actor::Cairn.into(),
-            ..named.creation(name, &placement)
-        };
-        cluster
-            .call(&format!("cannot create standby volume '{name}'"), async |client| {
-                client.create_volume(request.clone()).await
-            })
-            .map_err(|error| match error {
-                // The snapshots of a deleted volume keep the name, until somebody deletes them.
-                Error::Conflict(what) => Error::Locked(what),
-                error => error,
-            })
+    let named: VolumeSpec = VolumeSpec {
+        size_bytes: Some(size_bytes),
+        replicas: own.replicas.or(Some(shape.replicas)),
+        pool: own.pool.clone(),
+        encrypted: Some(shape.encrypted),
+        key_name: own.key_for(shape),
+        sector_size: primary.sector_size,
+        ..VolumeSpec::default()
     };
-    // The other cluster's key service may be of another kind, in which the name means nothing.
-    match placement.key_name.clone().filter(|key| !key.is_empty()) {
-        None => create(None),
-        key => create(key).or_else(|error| match error {
-            Error::Unavailable(_) => Err(error),
-            _ => create(None),
-        }),
-    }
-    .map(drop)
+    let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
+        actor: api::Actor::Cairn.into(),
+        ..named.creation(name, &placement)
+    };
+    let created: Result<api::Volume> = cluster
+        .call(&format!("cannot create standby volume '{name}'"), async |client| {
+            client.create_volume(request.clone()).await
+        });
+    created.map(drop).map_err(|error| match error {
+        // The snapshots of a deleted volume keep the name, until somebody deletes them.
+        Error::Conflict(what) => Error::Locked(what),
+        Error::Refused(Reason::KeyRefused, what) => Error::Locked(format!(
+            "{what}; add that master key to this cluster, or choose another with --key-name (keyName in a VolumeCopy)"
+        )),
+        error => error,
+    })
 }
 
 /// See [`cairn_backup_core::replication::Site::configure`].

@@ -69,15 +69,6 @@ pub fn is_refusal(status: &Status) -> bool {
         )
 }
 
-/// Creates a volume under a master key, or under the default one if the key service refuses that. The repository and its recovery key
-/// have to be enough for a restore.
-pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
-    match create(name) {
-        Err(Error::Refused(Reason::KeyRefused, _)) if !name.is_empty() => create(""),
-        made => made,
-    }
-}
-
 impl Cluster {
     /// Releases the pins that restores have kept for a lagging replica, once that has caught up.
     pub(crate) fn release_finished(&self, repository: &Repository) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Verifies a backup by restoring it into a scratch volume.
 
 use cairn_api::control as api;
+use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_backup_core::backup::{Blocks, Side, Source as _};
 use cairn_backup_core::format::{BackupId, Digest, Id, Lost, Manifest, Run};
@@ -9,6 +10,15 @@ use cairn_backup_core::{Error, Pin, Repository, Result};
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::settings;
 use crate::source::Snapshots;
+
+/// Creates the scratch volume under a master key, or under the default one if the key service refuses that. Nobody is given the volume,
+/// and a backup has to be verifiable when its master key is lost.
+fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
+    match create(name) {
+        Err(Error::Refused(Reason::KeyRefused, _)) if !name.is_empty() => create(""),
+        made => made,
+    }
+}
 
 impl Cluster {
     /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
@@ -49,7 +59,7 @@ impl Cluster {
             backup: id.clone(),
             id: Id::default(),
         };
-        let volume: api::Volume = super::under_key_or_default(&key_name, |key_name| {
+        let volume: api::Volume = under_key_or_default(&key_name, |key_name| {
             let spec: VolumeSpec = VolumeSpec {
                 key_name: Some(key_name.to_owned()),
                 ..spec.clone()
