@@ -34,6 +34,8 @@ pub(super) struct Source {
     pub(super) backup: Option<(BackupPath, BackupId)>,
     /// Whether the volume of that backup was encrypted: then this one is, as a clone would be.
     pub(super) was_encrypted: bool,
+    /// The master key of that volume, which this one gets unless its class names another.
+    pub(super) key_name: Option<String>,
     /// What its content was written for, if that is known.
     pub(super) sector_size: Option<SectorSize>,
     /// Whether it was a raw block volume, if its volume mode must not change.
@@ -85,6 +87,7 @@ impl Source {
                         size_bytes: id.size_bytes,
                         backup: Some((path, id)),
                         was_encrypted: manifest.subject.encrypted,
+                        key_name: of_backup(&manifest.subject).key_name,
                         sector_size: Some(SectorSize::of_spec(&of_backup(&manifest.subject))),
                         stays_block: claims::stored(&manifest)
                             .filter(|_| source.snapshot_id.ends_with(SAME_VOLUME_MODE))

@@ -142,6 +142,9 @@ impl ControllerService {
         };
         let of = source.clone().unwrap_or_default();
         *parameters.spec.encrypted.get_or_insert_default() |= of.was_encrypted;
+        if of.was_encrypted && parameters.spec.key_name.as_ref().is_none_or(String::is_empty) {
+            parameters.spec.key_name.clone_from(&of.key_name);
+        }
         let is_raw: bool = uses.iter().any(|wanted| matches!(wanted.access, Access::Block));
         parameters.spec.sector_size = Some(parameters.sector_size().for_copy_of(of.sector_size, is_raw).bytes());
         parameters.check_features(&self.engines).await?;
