@@ -239,3 +239,45 @@ fn a_primary_without_a_quorum_is_undeleted_with_its_lease() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_standby_of_another_size_is_promoted_only_by_force() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        east.round().and_then(|_| west.round())?;
+        typed(west.cluster, "volume resize wal --size 16MiB")?;
+        east.round().and_then(|_| west.round())?;
+        let says: [&str; 2] = ["'wal' has 16 MiB, and its primary 8 MiB", "--force"];
+        refused(east.copy("demote s3/shop"), 6, &says)?;
+        east.ok("demote s3/shop --force")?;
+        refused(west.copy("promote s3/shop"), 6, &says)?;
+        ensure!(west.ok("promote s3/shop --force")?["role"] == "Primary");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standby_gets_another_master_key_only_if_its_worker_names_it() -> Result<()> {
+    let file = |cluster: &cairn_tests::Cluster| cairn_tests::keys::path(cluster.dir());
+    let team: String = format!("team 1 {}\n", cairn_tests::keys::digits(9));
+    let east: &cairn_tests::Cluster =
+        &cairn_tests::keys::cluster(&alone(), |own| Ok(std::fs::write(file(own), &team)?))?;
+    let west: &cairn_tests::Cluster = &cairn_tests::keys::cluster(&alone(), |_| Ok(()))?;
+    for cluster in [east, west] {
+        let dir = east.dir().display();
+        typed(
+            cluster,
+            &format!("backup target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
+        )?;
+    }
+    typed(
+        east,
+        "volume create v --size 1MiB --replicas 1 --encrypted --key-name team",
+    )?;
+    typed(east, "copy create vault/shop v")?;
+    typed(east, "copy run vault/shop --once")?;
+    refused(cairn(west, "copy run vault/shop --once"), 6, &["team", "--key-name"])?;
+    ensure!(west.volume("v").is_err());
+    typed(west, "copy run vault/shop --once --key-name main")?;
+    ensure!(west.volume("v")?["encryption"]["key_name"] == "main");
+    Ok(())
+}

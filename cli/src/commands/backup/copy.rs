@@ -255,6 +255,9 @@ fn warning(promotion: &Promotion) -> String {
 fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, CliError> {
     let _turn: File = worker.turn().map_err(to_cli_error)?;
     if let Some(promotion) = worker.prepare_promotion(force).map_err(to_cli_error)? {
+        for what in worker.differences(&promotion.round).map_err(to_cli_error)? {
+            remark(&format!("warning: {what}"));
+        }
         if !promotion.is_lossless() {
             for volume in promotion.missing() {
                 remark(&format!(

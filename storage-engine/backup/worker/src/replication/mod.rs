@@ -1,5 +1,6 @@
 //! The worker of a copy in another cluster. [`cairn_backup_core::replication`] has the protocol.
 
+mod likeness;
 mod marks;
 mod repair;
 mod report;
@@ -167,7 +168,15 @@ impl CopyWorker {
                     .persist(|| self.site.member(volume)?.map_or(Ok(()), admit))?;
             }
         }
-        self.replicator().prepare_promotion(force)
+        let promotion: Option<Promotion> = self.replicator().prepare_promotion(force)?;
+        if let Some(planned) = promotion.as_ref().filter(|_| !force && role.site != self.cluster.id())
+            && let Some(what) = self.differences(&planned.round)?.first()
+        {
+            return Err(Error::Locked(format!(
+                "{what}: delete the standby and repeat this to get a matching one, or add --force to keep it"
+            )));
+        }
+        Ok(promotion)
     }
 
     /// The copy's state.

@@ -37,6 +37,7 @@ impl CopyWorker {
                     .note_obstacle(&format!("volume '{name}' was deleted or released")),
             );
         }
+        drop(self.note_difference(&status, &members));
         if status.missing.len() == status.settings.volumes.len() {
             let name: &str = &status.name;
             let problem: (&str, String) = match status.role {

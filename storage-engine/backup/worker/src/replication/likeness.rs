@@ -1,0 +1,64 @@
+//! Finds standby volumes that clients would not take for their primaries: larger ones, and those with another sector size.
+//!
+//! A volume never shrinks and keeps its sector size, so that happens when a standby is expanded or a primary is replaced. Rounds still
+//! apply, since such a standby is better than none. But only a forced failover may hand it to clients.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control::Volume;
+use cairn_api::labels::SECTOR_SIZE;
+use cairn_api::units::ByteSize;
+use cairn_backup_core::Result;
+use cairn_backup_core::replication::{Member, Round};
+
+use super::CopyWorker;
+use super::standby::sector_size;
+use super::status::Status;
+
+/// How a volume differs from the one that a round was taken of.
+fn difference(volume: &Volume, round: &Round) -> Option<String> {
+    let member: &Member = round.members.get(&volume.name)?;
+    let size_bytes: u64 = member.id().ok()?.size_bytes;
+    let [own, primary]: [&str; 2] =
+        [volume.labels.get(SECTOR_SIZE), member.shape.notes.get(SECTOR_SIZE)].map(sector_size);
+    let (own, primary): (String, String) = if volume.size_bytes > size_bytes {
+        (
+            ByteSize(volume.size_bytes).to_string(),
+            ByteSize(size_bytes).to_string(),
+        )
+    } else if own == primary {
+        return None;
+    } else {
+        (format!("sectors of {own} bytes"), primary.to_owned())
+    };
+    Some(format!(
+        "standby volume '{}' has {own}, and its primary {primary}",
+        volume.name
+    ))
+}
+
+impl CopyWorker {
+    /// How this cluster's volumes differ from those of a round, as sentences.
+    pub fn differences(&self, round: &Round) -> Result<Vec<String>> {
+        let mut found: Vec<String> = Vec::new();
+        for name in round.members.keys() {
+            let member: Option<Volume> = self.site.member(name)?;
+            found.extend(member.and_then(|volume| difference(&volume, round)));
+        }
+        Ok(found)
+    }
+
+    /// Tells the primary of a difference, so that it is not demoted for a promotion that would be refused.
+    pub(super) fn note_difference(&self, status: &Status, members: &[Volume]) -> Result<()> {
+        let first = |round: &Round| members.iter().find_map(|volume| difference(volume, round));
+        if status.primary == self.cluster.id() || status.round.as_ref().and_then(first).is_none() {
+            return Ok(());
+        }
+        // The volume may have been expanded for a round that is not complete yet.
+        let rounds: BTreeMap<String, Round> = self.journal.rounds()?;
+        rounds.get(&status.primary).and_then(first).map_or(Ok(()), |what| {
+            self.replicator()
+                .note_obstacle(&format!("{what}: delete the standby to get a matching one"))
+        })
+    }
+}
