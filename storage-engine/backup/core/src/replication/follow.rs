@@ -9,10 +9,10 @@ use super::Replicator;
 use super::difference::Difference;
 use super::fencing::Tokens;
 use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, Role, Round, Tenure, Work};
-use super::rewrite::{Rewriter, is_unchanged};
-use super::site::{Holding, Mark, VolumeState};
-use crate::error::{Damage, Error, Result, twice};
-use crate::format::{Extent, Lost, Manifest};
+use super::rewrite::{Rewriter, digest_of_all, is_unchanged};
+use super::site::{Holding, Mark, Site, VolumeState};
+use crate::error::{Damage, Error, Result, if_intact, twice};
+use crate::format::{Digest, Extent, Lost, Manifest};
 use crate::mutation::Mutation;
 use crate::repository::Repository;
 
@@ -145,7 +145,7 @@ struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Keeps what clients have written here in a snapshot, unless it is exactly what the new primary started from.
+    /// Keeps what clients have written here in a snapshot, unless it is exactly a round that the other cluster has had.
     fn preserve(&mut self, volume: &str) -> Result<()> {
         let (site, role) = (self.copy.site, self.role);
         let tenure: Option<&Tenure> = role.tenures.get(site.id());
@@ -164,16 +164,40 @@ impl Download<'_> {
         }
         let name: String = format!("{DIVERGED_PREFIX}{}-{:.8}", role.epoch, self.record.writer.to_string());
         site.cut(&[volume.to_owned()].into(), &name)?;
-        let common: Option<(&Member, &str)> = self
-            .copy
-            .held(&self.record, volume)?
-            .filter(|(held, _)| held.lineage == lineage)
-            .filter(|_| self.record.round().map(|round| round.number) == tenure.and_then(|own| own.handed_over));
-        if is_unchanged(site, volume, common.map(|(_, snapshot)| snapshot), &name)? {
+        if self.equals_round(volume, &name)? {
             site.delete_snapshot(volume, &name)?;
         }
         self.record.preserved.insert(volume.to_owned(), (role.epoch, lineage));
         Ok(())
+    }
+
+    /// Whether a snapshot has nothing but the round that this cluster has handed over, or the one that it is about to get. An earlier
+    /// round does not count: if the primary was replaced by a namesake, this may be all that is left of it.
+    fn equals_round(&self, volume: &str, snapshot: &str) -> Result<bool> {
+        let site: &dyn Site = self.copy.site;
+        let handed_over: Option<(u64, u64)> = self.role.tenures.get(site.id()).and_then(|own| own.handed_over);
+        let own: Option<&Round> = self.record.round().filter(|round| Some(round.number) == handed_over);
+        let next: &Member = &self.round.members[volume];
+        let common: Option<&Member> = own
+            .and_then(|round| round.members.get(volume))
+            .filter(|member| member.lineage == next.lineage);
+        let held: Option<&str> = self.copy.held(&self.record, volume)?.map(|(_, name)| name);
+        if is_unchanged(site, volume, common.and(held), snapshot)? {
+            return Ok(true);
+        }
+        if common.and(held).is_some() {
+            return Ok(false);
+        }
+        // No snapshot is left to compare it with, so it is read.
+        let repository: &Repository = &self.copy.journal.repository;
+        let digest: Digest = digest_of_all(site, repository, volume, snapshot)?;
+        for member in common.into_iter().chain([next]) {
+            let manifest: Option<Manifest> = if_intact(repository.manifest(&member.id()?))?;
+            if manifest.is_some_and(|own| own.digest == digest && own.lost.is_empty()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// This comes before the first write, and before older snapshots are deleted.

@@ -28,6 +28,15 @@ pub(super) fn is_unchanged(site: &dyn Site, volume: &str, base: Option<&str>, sn
         .is_none())
 }
 
+/// The digest that a backup of a snapshot would have.
+pub(super) fn digest_of_all(site: &dyn Site, repository: &Repository, volume: &str, snapshot: &str) -> Result<Digest> {
+    let source: Box<dyn Source> = site.source(volume, None, snapshot)?;
+    let ranges = source
+        .changes(false, 0)
+        .map(|change| change.map(|change| change.blocks));
+    Reader::open(site, volume, snapshot)?.digest(repository, ranges)
+}
+
 /// Reads a snapshot in batches.
 struct Reader<'a> {
     source: Box<dyn Source + 'a>,
@@ -73,6 +82,15 @@ impl<'a> Reader<'a> {
             }
         }
         self.flush(&mut visit).map(|()| self.lost)
+    }
+
+    fn digest(self, repository: &Repository, ranges: impl Iterator<Item = Result<Range<u64>>>) -> Result<Digest> {
+        let mut digest: Digest = Digest::default();
+        self.read(ranges, |(blocks, data)| {
+            repository.digest(&mut digest, blocks.start, &data);
+            Ok(())
+        })?;
+        Ok(digest)
     }
 
     fn bytes(&self) -> usize {
@@ -167,13 +185,8 @@ impl<'a> Rewriter<'a> {
         snapshot: &str,
         extents: impl Iterator<Item = Extent>,
     ) -> Result<Digest> {
-        let mut digest: Digest = Digest::default();
         let ranges = extents.map(|extent| Ok(extent.run.range()));
-        Reader::open(self.site, self.volume, snapshot)?.read(ranges, |(blocks, data)| {
-            repository.digest(&mut digest, blocks.start, &data);
-            Ok(())
-        })?;
-        Ok(digest)
+        Reader::open(self.site, self.volume, snapshot)?.digest(repository, ranges)
     }
 
     /// Writes extents, and adds them to the digest.

@@ -235,7 +235,11 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
             });
         }
     });
-    assert!(catch_unwind(AssertUnwindSafe(|| run.finish())).is_ok(), "seed {seed}");
+    if catch_unwind(AssertUnwindSafe(|| run.finish())).is_err() {
+        // A seeded mistake may also show in that the clusters never agree again.
+        assert!(mutation.is_some(), "seed {seed}");
+        return (Some("the copy does not recover".to_owned()), 0);
+    }
     let promotions: usize = roles(&run.world)
         .iter()
         .filter(|role| role.phase == Phase::Promoting)

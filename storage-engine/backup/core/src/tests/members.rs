@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::copies::{Run, promote, settings};
-use super::sites::{Disk, Model, roles};
-use crate::replication::{Journal, Phase, Replicator, Role, Settings};
+use super::sites::{Disk, Model, content, roles};
+use crate::replication::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings};
 use crate::{Error, Result};
 
 type Request = fn(Replicator<'_>) -> Result<()>;
@@ -130,5 +130,56 @@ fn a_standby_that_has_missed_the_promotion_stays_fenced_wherever_its_download_wa
         if followed.is_ok() {
             break;
         }
+    }
+}
+
+fn has_diverged(run: &Run, site: &'static str) -> bool {
+    wal(run, site)
+        .snapshots
+        .keys()
+        .any(|name| name.starts_with(DIVERGED_PREFIX))
+}
+
+/// Both clusters have a round, without the lost blocks that a seed may bring.
+fn synced_without_losses() -> Run {
+    let run: Run = Run::new(2);
+    for disk in run.clusters.lock().unwrap().disks.values_mut() {
+        disk.head.write(0..230, 7);
+        disk.seen = content(&disk.head);
+    }
+    run.sync();
+    run
+}
+
+fn delete_snapshots_of_wal(run: &Run) {
+    let mut clusters = run.clusters.lock().unwrap();
+    clusters
+        .disks
+        .get_mut(&("east", "wal".to_owned()))
+        .unwrap()
+        .snapshots
+        .clear();
+}
+
+#[test]
+fn a_standby_keeps_no_snapshot_of_what_another_lineage_begins_with() {
+    let run: Run = synced_without_losses();
+    delete_snapshots_of_wal(&run);
+    run.sync();
+    assert!(run.contents("east") == run.contents("west") && !has_diverged(&run, "west"));
+}
+
+#[test]
+fn a_former_primary_without_the_snapshot_of_its_round_keeps_one_only_for_later_writes() {
+    for writes in [0, 5] {
+        let run: Run = synced_without_losses();
+        (0..writes).for_each(|_| run.write("east", 30));
+        delete_snapshots_of_wal(&run);
+        run.at("west", 0, |copy| promote(copy, true)).unwrap();
+        for site in ["west", "east"] {
+            run.at(site, 0, |copy| copy.step(true)).unwrap();
+        }
+        assert_eq!(has_diverged(&run, "east"), writes > 0);
+        assert_eq!(run.world.state().violations.first(), None);
     }
 }
