@@ -203,6 +203,7 @@ impl Repository {
                 .filter(|(session, ..)| !kept.remove(session))
                 .map(|(.., key)| key),
         )?;
+        self.drop_overruled_notes()?;
         let mut damaged: Generation = self.damaged()?;
         if damaged.is_empty() || !self.sessions(None)?.0.is_empty() {
             return Ok(());

@@ -4,8 +4,12 @@
 //! credentials can write one, and the object may have been recovered since. So nothing is refused until the object has
 //! been reread, and a successful full read clears the note. The exception is a digest mismatch, which a single object
 //! does not reveal. Its note is authenticated, and stays until a verification succeeds.
+//!
+//! In a bucket with a default retention a note cannot be deleted. It is *amended* instead, by `NOTE.TIME-N`: an odd N
+//! overrules it, the next even one renews it, and the highest counts. TIME is that of the note, so an amendment says
+//! nothing about a later note of the same name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -16,7 +20,82 @@ use crate::layers::read_part;
 use crate::repository::{Repository, folder, note};
 use crate::store::Object;
 
+/// The note about a pack or a layer.
+struct Note {
+    key: String,
+    written_unix_s: u64,
+    amendments: u32,
+}
+
+impl Note {
+    const fn holds(&self) -> bool {
+        self.amendments.is_multiple_of(2)
+    }
+
+    /// The key of the note itself for 0.
+    fn amendment(&self, number: u32) -> String {
+        match number {
+            0 => self.key.clone(),
+            _ => format!("{}.{}-{number}", self.key, self.written_unix_s),
+        }
+    }
+}
+
+/// The key of the note, its time, and the amendment's number.
+fn parse_amendment(key: &str) -> Option<(&str, u64, u32)> {
+    let (note, rest): (&str, &str) = key.rsplit_once('.')?;
+    let (time, number): (&str, &str) = rest.split_once('-')?;
+    Some((note, time.parse().ok()?, number.parse().ok()?))
+}
+
 impl Repository {
+    /// The notes about packs and layers by their keys, and the amendments whose note is gone.
+    fn notes(&self) -> Result<(BTreeMap<String, Note>, Vec<String>)> {
+        let all: BTreeSet<(String, u64)> = self.scan("damaged/", |object| {
+            (!object.key.starts_with("damaged/backups/")).then_some((object.key, object.written_unix_s))
+        })?;
+        let (mut notes, mut strays): (BTreeMap<String, Note>, Vec<String>) = Default::default();
+        // A note sorts before its amendments.
+        for (key, written_unix_s) in all {
+            let Some((amended, time, number)) = parse_amendment(&key) else {
+                notes.insert(
+                    key.clone(),
+                    Note {
+                        key,
+                        written_unix_s,
+                        amendments: 0,
+                    },
+                );
+                continue;
+            };
+            match notes.get_mut(amended).filter(|note| note.written_unix_s == time) {
+                Some(note) => note.amendments = note.amendments.max(number),
+                None => strays.push(key),
+            }
+        }
+        Ok((notes, strays))
+    }
+
+    fn note_about(&self, key: &str) -> Result<Option<Note>> {
+        Ok(self.notes()?.0.remove(&note(key)))
+    }
+
+    /// Deletes a note, or overrules it if it is locked.
+    fn clear(&self, note: &Note) -> Result<()> {
+        if !self.delete_unless_locked(&note.key)? && note.holds() {
+            let next: String = note.amendment(note.amendments.saturating_add(1));
+            self.store.create(&next, Bytes::new(), None).wait()?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the notes that are overruled, and the amendments of those that were deleted earlier.
+    pub(crate) fn drop_overruled_notes(&self) -> Result<()> {
+        let (notes, strays): (BTreeMap<String, Note>, Vec<String>) = self.notes()?;
+        let overruled = notes.into_values().filter(|note| !note.holds());
+        self.delete_all(overruled.map(|note| note.key).chain(strays))
+    }
+
     /// Session, time and key of each.
     pub(crate) fn verifications(&self, volume: Option<&str>) -> Result<BTreeSet<(Id, u64, String)>> {
         self.scan(&folder("verified", volume), |object: Object| {
@@ -31,8 +110,10 @@ impl Repository {
         self.store.create(&key, Bytes::new(), None).wait()?;
         for key in self.noted(manifest)? {
             // Another backup may need other frames of a pack.
-            if if_intact(self.read_all(&key))?.is_some() {
-                self.delete_unless_locked(&note(&key))?;
+            if let Some(note) = self.note_about(&key)?
+                && if_intact(self.read_all(&key))?.is_some()
+            {
+                self.clear(&note)?;
             }
         }
         Ok(())
@@ -43,9 +124,12 @@ impl Repository {
         match error {
             Error::Damaged { key, how } if ObjectId::parse(key).is_some() => {
                 self.check_presence()?;
+                let overruled: Option<Note> = self.note_about(key)?.filter(|note| !note.holds());
+                let own: String =
+                    overruled.map_or_else(|| note(key), |note| note.amendment(note.amendments.saturating_add(1)));
                 match *how {
-                    Damage::WrongDigest => self.create_record(&note(key), &finder, None),
-                    _ => self.store.create(&note(key), finder.to_string().into(), None).wait(),
+                    Damage::WrongDigest => self.create_record(&own, &finder, None),
+                    _ => self.store.create(&own, finder.to_string().into(), None).wait(),
                 }
                 .map(drop)
             }
@@ -54,9 +138,11 @@ impl Repository {
     }
 
     pub(crate) fn damaged(&self) -> Result<Generation> {
-        let keys: BTreeSet<String> = self.scan("damaged/", |object| Some(object.key))?;
+        let mut notes: BTreeMap<String, Note> = self.notes()?.0;
+        notes.retain(|_, note| note.holds());
         let below = |folder: &str| {
-            keys.iter()
+            notes
+                .keys()
                 .filter_map(|key| ObjectId::parse(key.strip_prefix(folder)?))
                 .collect()
         };
@@ -88,15 +174,20 @@ impl Repository {
 
     /// Reads an object that is noted as damaged, and clears the note if it is not.
     pub(crate) fn recheck(&self, key: &str) -> Result<()> {
+        let noted: Option<Note> = self.note_about(key)?;
         self.read_all(key)?;
-        if if_intact(self.record::<Id>(&note(key)).wait())?.flatten().is_some() {
+        let Some(note) = noted else { return Ok(()) };
+        if if_intact(self.record::<Id>(&note.amendment(note.amendments)).wait())?
+            .flatten()
+            .is_some()
+        {
             return Err(Error::Damaged {
                 key: key.to_owned(),
                 how: Damage::WrongDigest,
             });
         }
         // Who may not delete it reads the object again next time.
-        let _ = self.store.delete(&note(key)).wait();
+        let _ = self.clear(&note);
         Ok(())
     }
 

@@ -180,3 +180,23 @@ fn a_wrong_digest_stays_noted_though_each_object_is_intact() {
     assert!(!scene.is_whole(&made) && scene.repository.check_notes(&made.manifest).is_err());
     assert_eq!(scene.repository.scrub(0, 1).unwrap().len(), 1);
 }
+
+#[test]
+fn a_locked_note_is_overruled_and_renewed() {
+    let mut scene = Scene::new();
+    let made: Committed = scene.back_up().unwrap();
+    scene.world.state().default_lock = 1_000_000;
+    let is_damaged = || scene.repository.list(None).unwrap()[0].is_damaged;
+    for time in 1..3 {
+        let away: Objects = scene.take(&ObjectId(made.id.session, 1).pack());
+        assert!(!scene.is_whole(&made) && is_damaged());
+        scene.put_back(away);
+        scene.repository.note_verified(&made.id, &made.manifest, time).unwrap();
+        assert!(!is_damaged());
+    }
+    scene.world.state().now = 1_000_001;
+    for _ in 0..2 {
+        scene.collect();
+    }
+    assert_eq!(scene.count("damaged/"), 0);
+}
