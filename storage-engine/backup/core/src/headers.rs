@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
-use crate::format::{HEADER, Header, Id, RecoveryKey, RepositoryKey, TOMBSTONE, VERSION};
+use crate::format::{BackupId, HEADER, Header, Id, ObjectId, RecoveryKey, RepositoryKey, TOMBSTONE, VERSION};
 use crate::repository::Repository;
 use crate::store::{Object, Span, Store};
 
@@ -102,6 +102,18 @@ impl Repository {
     /// Whether a store has a header, or a copy of one.
     pub fn is_at(store: &dyn Store) -> Result<bool> {
         any_header(store).map(|header| header.is_some())
+    }
+
+    /// Whether a store has a manifest or a pack, as a repository does that has lost all its headers.
+    pub fn has_data_at(store: &dyn Store) -> Result<bool> {
+        let mut is_found: bool = false;
+        for folder in ["backups/", "packs/"] {
+            store.list(folder, &mut |Object { key, .. }: Object| {
+                is_found |= BackupId::parse(&key).is_some() || ObjectId::parse(&key).is_some();
+                Ok(())
+            })?;
+        }
+        Ok(is_found)
     }
 
     /// Opens the one that has this key.

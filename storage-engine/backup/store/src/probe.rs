@@ -26,6 +26,13 @@ pub fn contents(store: &dyn Store) -> Result<Contents> {
     if store.read(HEADER, Span::Whole).wait()?.is_some() || Repository::is_at(store)? {
         return Ok(Contents::Repository);
     }
+    // Its data first: the advice for any other content would have somebody empty it.
+    if Repository::has_data_at(store)? {
+        return Err(Error::Conflict(format!(
+            "{} holds backups, but has lost {HEADER} and its copies; delete nothing: name the complete recovery key file of this repository, whose comment has 'cairn-repository-1-', or run `cairn backup target add-key` where the target still exists",
+            store.location()
+        )));
+    }
     store.list("", &mut |Object { key, .. }: Object| {
         if key.is_empty() || key.starts_with(FOLDER) || key.starts_with(INCOMING) {
             return Ok(());
@@ -146,6 +153,19 @@ mod tests {
         }
         fn lock(&self, key: &str, until_unix_s: u64) -> Pending<()> {
             self.0.lock(key, until_unix_s)
+        }
+    }
+
+    #[test]
+    fn backups_without_a_header_are_not_taken_for_a_strangers_files() {
+        let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let store = Directory::new(folder.path().to_owned(), runtime.handle().clone());
+        let pack: String = format!("packs/{}/0", Id::default());
+        for (key, advice) in [("packs/list", "name an empty"), (&pack, "complete recovery key file")] {
+            std::fs::create_dir_all(folder.path().join(key).parent().unwrap()).unwrap();
+            std::fs::write(folder.path().join(key), "x").unwrap();
+            let said: String = contents(&store).unwrap_err().to_string();
+            assert!(said.contains(advice), "{said}");
         }
     }
 
