@@ -291,6 +291,10 @@ pub struct DiskExportArgs {
     /// The file of master keys, for an encrypted volume
     #[arg(long, value_name = "FILE")]
     pub master_keys: Option<PathBuf>,
+    /// If no catalogue knows the volume, write its blocks even if they may be ciphertext
+    #[arg(long, conflicts_with = "master_keys")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub as_stored: bool,
     /// The region to read, from 0, if several have a replica of the volume
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..8))]
     pub region: Option<u8>,

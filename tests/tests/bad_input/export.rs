@@ -152,7 +152,7 @@ fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
         3,
         &["--catalogue", &format!("id:{id}")],
     )?;
-    expect(dir, &format!("{disk} {id} image"), 0, &["ciphertext"])?;
+    expect(dir, &format!("{disk} {id} image"), 0, &[])?;
     expect_image(dir, &format!("{disk} --catalogue a.d {name}"), &content)?;
 
     let file: File = OpenOptions::new().write(true).open(dir.join(disk))?;
@@ -177,6 +177,45 @@ fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
         "more is missing than was damaged"
     );
     Ok(())
+}
+
+#[test]
+fn neither_ciphertext_nor_a_sleeping_volume_becomes_an_image() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 1,
+        disk_bytes: 64 << 20,
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = keys::cluster(&options, |_| Ok(()))?;
+    let home: PathBuf = cluster.dir().to_owned();
+    let dir: &Path = &home;
+    let run = |words: &str| {
+        cairn_tests::s3::as_user(cluster.cairn(), dir)
+            .args(words.split(' '))
+            .ok()
+    };
+    run("disk format second.disk --size 64MiB")?;
+    run(&format!("disk add a:{}/second.disk --pool second", dir.display()))?;
+    run("volume create secret --size 1MiB --replicas 1 --pool second --encrypted")?;
+    run("volume create cold --size 1MiB --replicas 1")?;
+    run("backup target add vault dir vault --recovery-key-file key --allow-local-sleep")?;
+    for name in ["secret", "cold"] {
+        let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), name)?;
+        client.write(0, &[b'a'; BLOCK]).and_then(|()| client.disconnect())?;
+    }
+    wait::until("it sleeps", Duration::from_secs(120), || {
+        run("volume sleep cold --to vault")
+    })?;
+    cluster.engines[0].terminate(Duration::from_secs(30))?;
+    let says: [&str; 2] = ["'cold' sleeps in the backup vault/cold@asleep.", "cairn backup restore"];
+    expect(dir, "a.disk cold image", 1, &says)?;
+
+    fs::remove_file(dir.join("a.toml"))?;
+    let listed = expect(dir, "second.disk -o json", 0, &[])?.json()?;
+    let words: String = format!("second.disk id:{} image", listed["volumes"][0]["volume_id"]);
+    expect(dir, &words, 6, &["may be encrypted", "--catalogue", "--as-stored"])?;
+    ensure!(!dir.join("image").exists(), "a refusal has left a file");
+    expect(dir, &format!("{words} --as-stored"), 0, &["ciphertext"]).map(drop)
 }
 
 #[test]

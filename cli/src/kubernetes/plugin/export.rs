@@ -113,6 +113,7 @@ fn words(args: &DiskExportArgs, path: &str, volume: Option<String>, is_json: boo
     let mut words: Vec<String> = ["cairn", "disk", "export", path].map(str::to_owned).into();
     words.extend(files.map(|(flag, path)| format!("--{flag}={}", path.display())));
     words.extend(args.region.map(|region| format!("--region={region}")));
+    words.extend(args.as_stored.then(|| "--as-stored".to_owned()));
     words.extend((args.stop_engine || args.wait).then(|| "--wait".to_owned()));
     words.extend((is_json || volume.is_some()).then(|| "--output=json".to_owned()));
     words.extend(

@@ -10,11 +10,11 @@ use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::reserved::Owner;
 use cairn_api::state::{Content, Operation, State};
-use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
 use cairn_catalogue::{SnapshotRecord, VolumeRecord};
 use cairn_client::copies::holds_own_writes;
 use cairn_client::{Failure, Kind};
-use cairn_export::{History, Image, Region};
+use cairn_export::{History, Image, Piece, Region};
 use serde::Serialize;
 
 use super::catalogues::Catalogues;
@@ -23,8 +23,6 @@ const RISK_OF_VOLUME: &str = "this is one replica. It has every write that it ac
      other replicas acknowledged without it, and may have some that were still in progress";
 const RISK_OF_SNAPSHOT: &str =
     "this is one replica, which may lack the volume's last acknowledged writes; a snapshot that it has is complete";
-const RISK_OF_CIPHERTEXT: &str = "no catalogue that was found knows this volume. If it is encrypted, the image is ciphertext and not its \
-     data: give --catalogue to be sure";
 const RISK_OF_PARTIAL: &str =
     "a copy took this snapshot while it applied a round, so it may be a mixture of two rounds";
 const RISK_OF_UNNAMED: &str = "this is a standby, and no catalogue names its last snapshot, so it may be a mixture of two rounds: give \
@@ -180,6 +178,7 @@ impl<'a> Contents<'a> {
         let (word, snapshot): (&str, Option<&str>) = words
             .split_once('@')
             .map_or((words, None), |(word, rest)| (word, Some(rest)));
+        self.refuse_sleeper(word)?;
         let volume: &Volume = self.replica(self.group(word)?, region)?;
         let snapshot: Option<&Snapshot> = snapshot.map(|word| self.snapshot(volume, word)).transpose()?;
         let (group, region): (GroupId, &'a Region<'a>) = (volume.volume_id, &self.regions[usize::from(volume.region)]);
@@ -190,9 +189,7 @@ impl<'a> Contents<'a> {
         let image: Option<Image<'a>> = region.image(group, snapshot.map(|own| own.snapshot_id));
         let sizes = self.catalogues.records(group).map(|record| record.size_bytes);
         let catalogued_bytes: Option<u64> = sizes.max().filter(|_| snapshot.is_none());
-        let mut caveats: Vec<String> =
-            Vec::from_iter(volume.encrypted.is_none().then(|| RISK_OF_CIPHERTEXT.to_owned()));
-        caveats.extend(doubt.map(str::to_owned));
+        let mut caveats: Vec<String> = Vec::from_iter(doubt.map(str::to_owned));
         caveats.extend(volume.deleted.then(|| "the volume was deleted".to_owned()));
         let copies = self.catalogues.all.iter();
         let newest = copies
@@ -225,6 +222,42 @@ impl<'a> Contents<'a> {
             caveats,
             catalogued_bytes,
         })
+    }
+
+    /// Refuses a volume whose data is in a backup. The newest catalogue may have missed its waking, so a replica with any data is read.
+    fn refuse_sleeper(&self, word: &str) -> Result<(), Failure> {
+        let newest = self.catalogues.all.iter().max_by_key(|copy| copy.applied);
+        let is_meant = |own: &&VolumeRecord| {
+            own.policy.tier.is_asleep && !own.deleting && means(word, own.group.get(), Some(&own.name))
+        };
+        let Some(record) = newest
+            .into_iter()
+            .flat_map(|copy| copy.visible_volumes())
+            .find(is_meant)
+        else {
+            return Ok(());
+        };
+        let has_data = |image: Image<'_>| {
+            let mut stop = |_: Lba, piece: Piece| matches!(piece, Piece::Lost(_)).then_some(()).ok_or(());
+            image.read(&mut stop).is_err()
+        };
+        if self
+            .regions
+            .iter()
+            .filter_map(|region| region.image(record.group, None))
+            .any(has_data)
+        {
+            return Ok(());
+        }
+        let backup: &str = record.origin.as_ref().map_or("", |origin| &origin.name);
+        Err(self.refuse(
+            Kind::Precondition,
+            &format!(
+                "volume '{}' sleeps in the backup {backup}, which has its data",
+                record.name
+            ),
+            &format!("add that target in any cluster, and run `cairn backup restore {backup} NAME`"),
+        ))
     }
 
     fn group(&self, word: &str) -> Result<GroupId, Failure> {

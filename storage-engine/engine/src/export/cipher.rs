@@ -1,17 +1,59 @@
 //! Unwraps the data key of an encrypted volume. Copies of the catalogue may have it under different master keys: any will do.
+//!
+//! Only the catalogue says whether a volume is encrypted. Without one, the blocks have to show that it is not: ciphertext cannot be told
+//! from random bytes, so one block that is plainly not random proves it. That works for the disks of every release.
 
 use std::sync::Arc;
 
 use cairn_api::ids::{ClusterId, GroupId};
+use cairn_api::units::Lba;
 use cairn_catalogue::{ServiceKind, WrappedKey};
 use cairn_client::{Failure, Kind};
 use cairn_crypto::{Owner, VolumeCipher};
+use cairn_export::{Image, Piece};
 use tokio::runtime::{Builder, Runtime};
 
 use super::Request;
 use super::catalogues::Catalogues;
 use super::surroundings::Surroundings;
 use crate::keys::{KeyFile, Keyring};
+
+/// A byte occurs 16 times in a random block on average, and this often in fewer than one of 10^60.
+const OCCURRENCES_MIN: usize = 128;
+/// The search ends after 1 GiB. Filesystems and partition tables have such a block at their start.
+const SEARCHED_BLOCKS_MAX: u32 = 1 << 18;
+
+fn is_plaintext(block: &[u8]) -> bool {
+    let mut counts: [usize; 256] = [0; 256];
+    block.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts.iter().any(|count| *count >= OCCURRENCES_MIN)
+}
+
+/// Refuses an image that may be ciphertext, for a volume that no catalogue knows.
+pub(super) fn require_plaintext(image: &Image<'_>, volume: GroupId) -> Result<(), Failure> {
+    let mut random_blocks: u32 = 0;
+    // The search ends with whether it has found the proof.
+    let found: Result<(), bool> = image.read(&mut |_: Lba, piece: Piece| match piece {
+        Piece::Data(block) if block.iter().any(|byte| *byte != 0) => {
+            if is_plaintext(&block) {
+                return Err(true);
+            }
+            random_blocks += 1;
+            (random_blocks < SEARCHED_BLOCKS_MAX).then_some(()).ok_or(false)
+        }
+        Piece::Data(_) | Piece::Lost(_) => Ok(()),
+    });
+    if found == Err(true) || random_blocks == 0 {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Kind::Refused,
+        format!(
+            "volume id:{volume} may be encrypted: no catalogue was found that knows it, and its blocks look like ciphertext"
+        ),
+        "give --catalogue the data_dir of any engine, or a disk with a member of the meta group; --as-stored writes the blocks as they are",
+    ))
+}
 
 /// `None` if no catalogue says that the volume is encrypted.
 pub(super) fn open(
@@ -72,4 +114,17 @@ pub(super) fn open(
         ),
         "give --master-keys FILE, or --config with an engine's configuration that names the key service",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_block_with_a_frequent_byte_is_plaintext() {
+        let mut block: Vec<u8> = (0..=u8::MAX).cycle().take(4096).collect();
+        assert!(!is_plaintext(&block));
+        block[..200].fill(0);
+        assert!(is_plaintext(&block));
+    }
 }

@@ -6,7 +6,7 @@
 //! | `surroundings` | finds the configuration and data directory of the disk's engine |
 //! | `catalogues` | reads the catalogue from disks and data directories |
 //! | `choice` | lists what the disk has, and finds what a name means |
-//! | `cipher` | unwraps the key of an encrypted volume |
+//! | `cipher` | unwraps the key of an encrypted volume, and refuses what may be ciphertext |
 //! | `target` | writes the image |
 //! | `report` | tells the user |
 //!
@@ -50,6 +50,8 @@ struct Request {
     master_keys: Option<PathBuf>,
     region: Option<u8>,
     force: bool,
+    #[serde(default)]
+    as_stored: bool,
     wait: bool,
     linger: bool,
     is_json: bool,
@@ -95,6 +97,16 @@ fn export(request: &Request) -> Result<(), Failure> {
         return Ok(());
     };
     let choice: Choice<'_> = contents.choose(name, request.region)?;
+    write(request, (&surroundings, &catalogues), choice, file, report)
+}
+
+fn write(
+    request: &Request,
+    (surroundings, catalogues): (&Surroundings, &Catalogues),
+    choice: Choice<'_>,
+    file: &Path,
+    mut report: Report,
+) -> Result<(), Failure> {
     let image: Image<'_> = choice.image;
     let doubts: Vec<String> = image.doubts();
     // A resize may be among lost entries.
@@ -103,7 +115,13 @@ fn export(request: &Request) -> Result<(), Failure> {
         _ => image.size_blocks() * BLOCK_BYTES,
     };
     let cipher: Option<Arc<VolumeCipher>> =
-        cipher::open(request, &surroundings, &catalogues, catalogues.cluster, choice.group)?;
+        cipher::open(request, surroundings, catalogues, catalogues.cluster, choice.group)?;
+    if catalogues.records(choice.group).next().is_none() {
+        match request.as_stored {
+            true => report.warn("no catalogue knows this volume. If it is encrypted, the image is ciphertext"),
+            false => cipher::require_plaintext(&image, choice.group)?,
+        }
+    }
     report.say(&format!(
         "Exporting {}, {}, from {}.",
         choice.title,

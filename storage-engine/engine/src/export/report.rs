@@ -25,6 +25,8 @@ pub(super) struct Report {
     open: Option<(u64, u64, Loss)>,
     ranges: Vec<Value>,
     lost_bytes: u64,
+    /// Whether some of that is still in a backup, and so on no other replica either.
+    needs_backup: bool,
     /// What a terminal was shown last.
     percent: Option<u64>,
 }
@@ -80,6 +82,7 @@ impl Report {
     /// The block at `offset` is missing.
     pub(super) fn lose(&mut self, offset: u64, loss: Loss) {
         self.lost_bytes += BLOCK_BYTES;
+        self.needs_backup |= loss == Loss::Backup;
         match &mut self.open {
             Some((first, length, same)) if *first + *length == offset && *same == loss => *length += BLOCK_BYTES,
             _ => {
@@ -144,7 +147,11 @@ impl Report {
         };
         Err(Failure::failed(
             format!("the image in {name} is incomplete: {lacks}, as listed above"),
-            "export another replica if there is one; otherwise run a filesystem check on a copy of the image",
+            if self.needs_backup {
+                "the volume sleeps in a backup, or was being restored from one: `cairn backup restore` gives that data"
+            } else {
+                "export another replica if there is one; otherwise run a filesystem check on a copy of the image"
+            },
         ))
     }
 }
