@@ -117,3 +117,27 @@ fn a_backup_reads_no_namesake_of_its_snapshots_and_keeps_them_beside_others() ->
         restores(cluster, "s3/data@b", &data)
     })
 }
+
+#[test]
+fn a_worker_whose_backup_another_has_finished_leaves_no_failure() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        let server = Server::new(cluster.dir())?;
+        server.create_bucket("bucket", false)?;
+        let gate = Gate::before(server.port)?;
+        json(
+            cluster,
+            &format!("target add slow s3 {}/bucket --recovery-key-file key", gate.url),
+        )?;
+        let direct: String = format!("http://127.0.0.1:{}/bucket", server.port);
+        json(cluster, &format!("target add fast s3 {direct} --recovery-key-file key"))?;
+        let slow = backup(cluster, "create data --to slow --name night");
+        let mut slow: Child = gate.stop_at(slow, writes_pack, 0)?.context("no pack")?;
+        json(cluster, "create data --to fast --name night")?;
+        gate.release(true);
+        ensure!(!slow.wait()?.success());
+        let status: String = cluster.run(&["status"])?.stdout;
+        ensure!(!status.contains("BackupFailed"), "{status}");
+        Ok(())
+    })
+}

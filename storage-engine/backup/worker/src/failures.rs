@@ -12,7 +12,7 @@ use cairn_backup_core::{Error, Repository, Result};
 pub(crate) use cairn_client::reports::FAILED_BACKUP as LABELS;
 
 use crate::cluster::Cluster;
-use crate::latest::{self, Labels};
+use crate::latest::{self, Labels, LastBackup};
 use crate::reports::due_label;
 use crate::snapshots::prefix;
 use crate::target::Target;
@@ -27,6 +27,12 @@ pub(crate) enum Stage<'a> {
     Failed,
     /// With the backup's name.
     Committed(&'a str),
+}
+
+/// The label that would name a snapshot if its backup failed.
+fn own_label(repository: &Repository, snapshot: &api::Snapshot) -> String {
+    let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
+    format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string())
 }
 
 impl Cluster {
@@ -78,8 +84,7 @@ impl Cluster {
         if volume.volume_id != snapshot.volume_id {
             return Ok(());
         }
-        let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
-        let own: String = format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string());
+        let own: String = own_label(repository, snapshot);
         let labels: Labels = volume.labels.into_iter().collect();
         let mut changes: Labels = Labels::new();
         for (label, failed) in labels.iter().filter(|(label, _)| label.starts_with(LABELS)) {
@@ -113,6 +118,21 @@ impl Cluster {
             Stage::Failed => changes.extend([(own, snapshot.name.clone())]),
             Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
         }
-        self.change_labels(&volume.name, changes)
+        self.change_labels(&volume.name, changes)?;
+        match stage {
+            Stage::Begun => Ok(()),
+            Stage::Failed | Stage::Committed(_) => self.withdraw_failure(snapshot, &own_label(repository, snapshot)),
+        }
+    }
+
+    /// Of two workers that make the same backup, one fails when the other commits. Each looks after it has written its own label, so
+    /// at least one of them sees both.
+    fn withdraw_failure(&self, snapshot: &api::Snapshot, label: &str) -> Result<()> {
+        let labels: Labels = self.volume_once(&snapshot.volume)?.labels.into_iter().collect();
+        let is_committed: bool = LastBackup::of(snapshot.volume_id, &labels).is_some_and(|last| last.is_of(snapshot));
+        if !is_committed || labels.get(label) != Some(&snapshot.name) {
+            return Ok(());
+        }
+        self.change_labels(&snapshot.volume, [(label.to_owned(), String::new())].into())
     }
 }

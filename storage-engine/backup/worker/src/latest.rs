@@ -46,6 +46,11 @@ impl<'a> LastBackup<'a> {
         (volume.parse() == Ok(volume_id)).then_some(last)
     }
 
+    /// Whether it was made of this very snapshot, and not of a namesake.
+    pub(crate) fn is_of(&self, snapshot: &api::Snapshot) -> bool {
+        self.snapshot == snapshot.name && !self.precedes(snapshot)
+    }
+
     /// Whether a snapshot of the volume was taken after this backup's.
     pub(crate) fn precedes(&self, later: &api::Snapshot) -> bool {
         self.snapshot_id
