@@ -28,6 +28,13 @@ fn shows(cluster: &Cluster, expected: &[&str]) -> Result<()> {
     })
 }
 
+/// The key of a volume's label that has this part.
+fn key_with(cluster: &Cluster, name: &str, part: &str) -> Result<String> {
+    let volume: Value = cluster.volume(name)?;
+    let mut keys = volume["labels"].as_object().context("no labels")?.keys();
+    keys.find(|key| key.contains(part)).cloned().context(volume.to_string())
+}
+
 /// Moves the times in the copy's reports back, as if no worker had run for so long.
 fn age(cluster: &Cluster, seconds: u64) -> Result<()> {
     ["data", "wal"].iter().try_for_each(|name| {
@@ -159,7 +166,7 @@ fn a_damaged_backup_is_a_problem_if_it_is_a_volumes_last_or_its_only_data() -> R
 }
 
 #[test]
-fn a_killed_backup_misses_its_deadline() -> Result<()> {
+fn a_killed_backup_misses_its_deadline_and_loses_its_snapshot_to_the_next() -> Result<()> {
     with_sites(&alone(), |[east, _], _| {
         east.ok("delete s3/shop")?;
         east.load(10)?.stop();
@@ -169,13 +176,22 @@ fn a_killed_backup_misses_its_deadline() -> Result<()> {
             .stop_at(backup(east.cluster, "create data --to s3"), uploads, 0)?;
         drop(Worker(halfway.context("it has uploaded nothing")?));
         east.gate.release(false);
-        let volume: Value = east.cluster.volume("data")?;
-        let mut keys = volume["labels"].as_object().context("no labels")?.keys();
-        let due: &String = keys.find(|key| key.contains("backup-due")).context("no deadline")?;
+        let due: &str = &key_with(east.cluster, "data", "backup-due")?;
         label::set(east.cluster, "data", due, "1")?;
+        label::set(
+            east.cluster,
+            "data",
+            &key_with(east.cluster, "data", "backup-lease")?,
+            "1",
+        )?;
         shows(east.cluster, &["BackupFailed"])?;
         json(east.cluster, "create data --to s3")?;
         ensure!(east.cluster.volume("data")?["labels"][due].is_null());
+        let left: Value = typed(east.cluster, "snapshot list data")?;
+        ensure!(
+            left["snapshots"][1].is_null() && key_with(east.cluster, "data", "backup-lease").is_err(),
+            "{left}"
+        );
         shows(east.cluster, &[])
     })
 }

@@ -14,6 +14,7 @@ use cairn_client::reports::{BACKUP_DUE, ORIGIN_DAMAGED};
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::{self, Stage};
 use crate::latest;
+use crate::leases;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
 
@@ -107,7 +108,14 @@ const fn first_id(volume: &api::Volume) -> u64 {
 /// What a backup notes of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-    let transient: [&str; 5] = [failures::LABELS, latest::LABEL, COPY, BACKUP_DUE, ORIGIN_DAMAGED];
+    let transient: [&str; 6] = [
+        failures::LABELS,
+        latest::LABEL,
+        leases::LABELS,
+        COPY,
+        BACKUP_DUE,
+        ORIGIN_DAMAGED,
+    ];
     labels.retain(|key, _| !transient.iter().any(|start| key.starts_with(start)));
     let terms: api::VolumeTerms = volume.terms.clone().unwrap_or_default();
     let key_name: String = volume.encryption.clone().unwrap_or_default().key_name;
@@ -152,12 +160,26 @@ impl Cluster {
                     self.report_unprepared(repository, &Vec::from_iter(order.volumes.keys().cloned()), error);
                 }
             })?;
+        // The labels of a volume that falls asleep pass to its successor.
+        let leased: &[api::Snapshot] = if order.is_for_sleep() { &[] } else { &snapshots };
+        self.with_leases(repository, leased, || {
+            self.copy_all(repository, order, (&snapshots, is_resumed), progress)
+        })
+    }
+
+    fn copy_all(
+        &self,
+        repository: &Repository,
+        order: &Order,
+        (snapshots, is_resumed): (&[api::Snapshot], bool),
+        progress: Progress<'_>,
+    ) -> Result<Vec<Made>> {
         let track = |snapshots: &[api::Snapshot], stage: Stage<'_>| {
             snapshots
                 .iter()
                 .for_each(|snapshot| self.track(repository, snapshot, stage));
         };
-        track(&snapshots, Stage::Begun);
+        track(snapshots, Stage::Begun);
         let mut new: BTreeMap<&String, Committed> = BTreeMap::new();
         for (place, snapshot) in snapshots.iter().enumerate() {
             let mut backup: Committed = self

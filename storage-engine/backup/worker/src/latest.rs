@@ -10,6 +10,7 @@ use cairn_backup_core::{Error, Result};
 use cairn_client::reports::{BACKUP_DUE, FAILED_BACKUP};
 
 use crate::cluster::{Cluster, if_found};
+use crate::leases;
 
 /// Its value is `VOLUME_ID INDEX CREATED_UNIX_S SNAPSHOT NAME SNAPSHOT_ID`. Earlier releases write and read the first five.
 pub(crate) const LABEL: &str = "cairn.storage/last-backup";
@@ -80,11 +81,15 @@ impl Cluster {
         let mut labels: Labels = volume.labels.clone().into_iter().collect();
         let is_last: bool =
             LastBackup::of(volume.volume_id, &labels).is_some_and(|last| last.snapshot.starts_with(prefix));
+        let is_whole_target = |repository: &str| prefix.strip_suffix('-').is_some_and(|own| own.ends_with(repository));
         labels.retain(|key, value| {
             (key == LABEL && is_last)
                 || key
                     .strip_prefix(BACKUP_DUE)
                     .is_some_and(|repository| prefix.contains(repository))
+                || key
+                    .strip_prefix(leases::LABELS)
+                    .is_some_and(|rest| rest.split('-').next().is_some_and(is_whole_target))
                 || (key.starts_with(FAILED_BACKUP) && value.starts_with(prefix))
         });
         labels.values_mut().for_each(String::clear);

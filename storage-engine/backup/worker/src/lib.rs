@@ -13,6 +13,7 @@ mod create;
 mod export;
 mod failures;
 mod latest;
+mod leases;
 mod lost;
 mod path;
 mod repair;

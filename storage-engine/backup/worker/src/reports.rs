@@ -17,10 +17,24 @@ use crate::restore::{is_whole, origin_of};
 
 /// Each renewal is a command of the catalogue. Several may be missed before a backup counts as dead.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
-const DEAD_AFTER_S: u64 = 300;
+pub(crate) const DEAD_AFTER_S: u64 = 300;
 
 pub(crate) fn due_label(key: &RepositoryKey) -> String {
     format!("{BACKUP_DUE}{:.8}", key.id().to_string())
+}
+
+/// Calls `renew` before `work`, and regularly while that runs.
+pub(crate) fn renewing<T>(renew: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
+    renew();
+    thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(RENEWAL_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                renew();
+            }
+        });
+        work()
+    })
 }
 
 impl Cluster {
@@ -48,16 +62,7 @@ impl Cluster {
         }
         let label: &str = &due_label(repository.key());
         let renew = || self.write_report(volume, label, &(now_unix_s() + DEAD_AFTER_S).to_string());
-        renew();
-        let result: Result<T> = thread::scope(|scope| {
-            let (_running, ended) = mpsc::channel::<()>();
-            scope.spawn(move || {
-                while ended.recv_timeout(RENEWAL_PAUSE) == Err(RecvTimeoutError::Timeout) {
-                    renew();
-                }
-            });
-            work()
-        });
+        let result: Result<T> = renewing(renew, work);
         // Only the caller knows whether it has failed or was cancelled.
         result.inspect_err(|_| self.write_report(volume, label, ""))
     }
