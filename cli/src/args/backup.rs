@@ -277,6 +277,9 @@ pub struct BackupCreateArgs {
     /// If a backup with this name exists, succeed without saving anything
     #[arg(long, requires = "name")]
     pub keep_existing: bool,
+    /// Do not read the share of the volume's earlier backups that is due, a thirtieth for each day
+    #[arg(long)]
+    pub no_scrub: bool,
     /// Make the backup immutable for this long, irreversibly; needs a bucket with object lock
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub lock: Option<Duration>,

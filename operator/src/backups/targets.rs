@@ -160,6 +160,37 @@ fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     Finding::new("Accounted", State::Bad, "BackupsMissing", message)
 }
 
+/// The last maintenance may be that of a release which did not record the check. A failure is left to the next one.
+fn check_sleepers_once(pod: &Pod, wished: &BackupTarget, target: &Target, worker: &mut Worker) {
+    let uid: String = wished.uid().unwrap_or_default();
+    let owner: String = format!("sleepers of {uid}");
+    if worker.has_done(&owner, "") || worker.has_ended(&uid) {
+        return;
+    }
+    let (pod, name, target): (Pod, String, Target) = (pod.clone(), wished.name_any(), target.clone());
+    worker.offer(Job {
+        namespace: String::new(),
+        owner,
+        occasion: String::new(),
+        target: wished.name_any(),
+        work: Box::new(move |runtime| {
+            let repository: Repository = target.open(runtime, TIMEOUT)?;
+            if let Err(error) = runtime.block_on(pod.cluster())?.check_sleepers(&name, &repository) {
+                tracing::warn!(%error, "the backups of sleeping volumes are not confirmed");
+            }
+            Ok(())
+        }),
+    });
+}
+
+/// Also without a scrub, which the target's owner has then turned off.
+fn report_scrubbed(pod: &Pod, repository: &Repository, damage: &[Error], runtime: &tokio::runtime::Handle) {
+    let cluster = runtime.block_on(pod.cluster());
+    if let Err(error) = cluster.and_then(|cluster| Ok(cluster.report_scrubbed(repository, damage)?)) {
+        tracing::warn!(%error, "`cairn status` may show an earlier state");
+    }
+}
+
 fn maintain(
     pod: &Pod,
     wished: &BackupTarget,
@@ -174,14 +205,10 @@ fn maintain(
     );
     let shares: u8 = wished.spec.scrub_days.unwrap_or(SCRUB_DAYS);
     let share: Option<u8> = status.next_share.checked_rem(shares);
-    if let Some(Report {
-        collected,
-        woken_backups,
-    }) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner)
-    {
-        status.woken_backups = woken_backups.cast_signed();
-        status.missing_backups = (collected.missing.len() as u64).cast_signed();
-        status.unaccounted_bytes = collected.unaccounted_bytes.cast_signed();
+    if let Some(report) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner) {
+        status.woken_backups = report.woken_backups.cast_signed();
+        status.missing_backups = (report.collected.missing.len() as u64).cast_signed();
+        status.unaccounted_bytes = report.collected.unaccounted_bytes.cast_signed();
     }
     if worker.has_done(&owner, &occasion) {
         (status.last_maintenance, status.next_share) =
@@ -192,7 +219,7 @@ fn maintain(
         .as_ref()
         .is_some_and(|last| Timestamp::now().duration_since(last.0).unsigned_abs() < DAY)
     {
-        return;
+        return check_sleepers_once(pod, wished, target, worker);
     }
     let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
     let (pod, name): (Pod, String) = (pod.clone(), wished.name_any());
@@ -212,16 +239,18 @@ fn maintain(
         };
         let collected = cairn_backup::collect(&repository, IDLE_MAX, false);
         let damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
+        report_scrubbed(&pod, &repository, damage.as_deref().unwrap_or_default(), runtime);
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");
         match collected {
             Ok(collected) => {
-                reports.lock().unwrap_or_else(PoisonError::into_inner).insert(
-                    reporter,
-                    Report {
-                        collected,
-                        woken_backups,
-                    },
-                );
+                let report: Report = Report {
+                    collected,
+                    woken_backups,
+                };
+                reports
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(reporter, report);
                 Ok(())
             }
             // A store that is only fit for restores.

@@ -82,6 +82,11 @@ impl Worker {
         self.last.get(owner)?.result.as_ref().err().map(String::as_str)
     }
 
+    /// Whether any job of an owner has run in this process.
+    pub(super) fn has_ended(&self, owner: &str) -> bool {
+        self.last.contains_key(owner)
+    }
+
     pub(super) fn has_done(&self, owner: &str, occasion: &str) -> bool {
         self.last
             .get(owner)

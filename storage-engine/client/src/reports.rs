@@ -21,6 +21,10 @@ pub const RESTORE_DUE: &str = "cairn.storage/restore-due";
 pub const BACKUP_DUE: &str = "cairn.storage/backup-due-";
 /// The ID that the volume had when the backup that it reads from was found to be corrupt or missing. Each sleep gives it another.
 pub const ORIGIN_DAMAGED: &str = "cairn.storage/origin-damaged";
+/// The Unix time at which a worker last found all of the backup that a volume sleeps in.
+pub const ORIGIN_CONFIRMED: &str = "cairn.storage/origin-confirmed";
+/// The start of the labels, one for each repository, with the Unix time up to which the scrub of a volume's backups has done its work.
+pub const SCRUBBED: &str = "cairn.storage/backups-scrubbed-";
 /// A [`CopyReport`].
 pub const COPY_REPORT: &str = "cairn.storage/copy-report";
 

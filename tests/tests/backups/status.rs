@@ -195,3 +195,39 @@ fn a_killed_backup_misses_its_deadline_and_loses_its_snapshot_to_the_next() -> R
         shows(east.cluster, &[])
     })
 }
+
+#[test]
+fn backups_that_nobody_reads_are_reported_and_the_next_backup_reads_them() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "data", 2 * MIB)?;
+        add_vault(cluster)?;
+        json(cluster, "create data --to vault")?;
+        let scrubbed: &str = &key_with(cluster, "data", "scrubbed")?;
+        for remedy in ["verify vault/data", "create data --to vault"] {
+            label::set(cluster, "data", scrubbed, "1")?;
+            json(cluster, "create data --to vault --no-scrub")?;
+            shows(cluster, &["VerificationOverdue"])?;
+            json(cluster, remedy)?;
+            shows(cluster, &[])?;
+        }
+
+        let packs = crate::user::files(&cluster.dir().join("vault/packs"));
+        let mut bytes: Vec<u8> = fs::read(&packs[0])?;
+        bytes[100] ^= 1;
+        fs::write(&packs[0], bytes)?;
+        label::set(cluster, "data", scrubbed, "1")?;
+        let said: String = backup(cluster, "create data --to vault").ok()?.stderr;
+        ensure!(said.contains("earlier backups of data that need it"), "{said}");
+        crate::user::restores(cluster, "vault/data", &data)?;
+        json(cluster, "delete vault/data --force")?;
+        ensure!(key_with(cluster, "data", "scrubbed").is_err());
+
+        noisy(cluster, "cold", MIB)?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep cold --to vault"))?;
+        shows(cluster, &[])?;
+        label::set(cluster, "cold", &key_with(cluster, "cold", "confirmed")?, "1")?;
+        shows(cluster, &["SleepUnwatched"])?;
+        json(cluster, "collect vault")?;
+        shows(cluster, &[])
+    })
+}

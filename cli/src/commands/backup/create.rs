@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_backup::{Error, Made, Order, Repository, check_name, name_at, now_unix_s};
+use cairn_backup::{Cluster, Error, Made, Order, Repository, check_name, name_at, now_unix_s};
 
 use super::job::{Job, to_cli_error};
 use super::lost;
@@ -45,9 +45,15 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         keeps_existing: args.keep_existing,
     };
     let bar = ByteBar::start(0, "making a snapshot");
-    let made: Vec<Made> = job
-        .cluster()?
-        .back_up(&repository, &order, &|what, done, all| bar.say(what, done, all))
+    let cluster: Cluster = job.cluster()?;
+    let made: Vec<Made> = cluster
+        // After the snapshots, which it must not delay, and before the upload, which replaces what it finds corrupt.
+        .back_up_with(
+            &repository,
+            &order,
+            &|what, done, all| bar.say(what, done, all),
+            &|cut| cut().inspect(|_| scrub(&cluster, &repository, args, &bar)),
+        )
         .map_err(|error| match error {
             Error::Unavailable(_) => to_cli_error(error).with_remedy(format!(
                 "the same command with --name {} resumes this backup",
@@ -57,6 +63,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         })?;
     drop(bar);
     for Made { backup, is_new } in &made {
+        cluster.expect_scrubs(&repository, &backup.id.volume);
         backup
             .warnings
             .iter()
@@ -73,6 +80,21 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
     })?;
     let lack = |Made { backup, .. }: &Made| lost::lack(&backup.id, &backup.manifest);
     lost::refuse(made.iter().filter_map(lack), lost::SAVED)
+}
+
+/// A failure must not cost the backup. What was not read stays due.
+fn scrub(cluster: &Cluster, repository: &Repository, args: &BackupCreateArgs, bar: &ByteBar) {
+    for volume in args.volumes.iter().filter(|_| !args.no_scrub) {
+        bar.say("reading earlier backups", 0, 0);
+        match cluster.scrub_due(repository, volume) {
+            Ok(damage) => damage.iter().for_each(|error| {
+                remark(&format!(
+                    "warning: {error}; earlier backups of {volume} that need it cannot be restored"
+                ));
+            }),
+            Err(error) => remark(&format!("warning: earlier backups of {volume} were not read: {error}")),
+        }
+    }
 }
 
 /// Of the first second from now on that has no backup yet.

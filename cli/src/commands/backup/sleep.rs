@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::{SleepOrder, Volume};
 use cairn_backup::restore::{attend, is_whole, origin_of};
-use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Repository, SCRUB_DAYS, now_unix_s};
+use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Repository, SCRUB_DAYS, now_unix_s, share_at};
 
 use super::job::{Job, to_cli_error};
 use crate::context::Context;
@@ -105,8 +105,10 @@ fn maintain(
 ) -> Result<(), CliError> {
     super::delete::maintain(cluster, target, repository, keep_woken)?;
     let collected: Result<Collected, Error> = cairn_backup::collect(repository, IDLE_MAX, false);
-    let share: u8 = u8::try_from(now_unix_s() / MAINTENANCE_PAUSE.as_secs() % u64::from(SCRUB_DAYS)).unwrap_or(0);
-    let damage: Vec<Error> = repository.scrub(share, SCRUB_DAYS).map_err(to_cli_error)?;
+    let damage: Vec<Error> = repository
+        .scrub(share_at(now_unix_s()), SCRUB_DAYS)
+        .map_err(to_cli_error)?;
+    cluster.report_scrubbed(repository, &damage).map_err(to_cli_error)?;
     damage
         .into_iter()
         .next()

@@ -9,8 +9,15 @@ use crate::repository::Repository;
 impl Repository {
     /// Reads one of so many shares and all that is noted as damaged, and returns the damage that it has found and noted.
     pub fn scrub(&self, share: u8, shares: u8) -> Result<Vec<Error>> {
-        let is_meant =
-            |object: &ObjectId| (u32::from(object.0.0[0]) + object.1) % u32::from(shares.max(1)) == u32::from(share);
+        self.scrub_some(None, &[share], shares)
+    }
+
+    /// The same for several shares, of one volume's backups or of all.
+    pub fn scrub_some(&self, volume: Option<&str>, due: &[u8], shares: u8) -> Result<Vec<Error>> {
+        let is_meant = |object: &ObjectId| {
+            let own: u32 = (u32::from(object.0.0[0]) + object.1) % u32::from(shares.max(1));
+            due.iter().any(|share| u32::from(*share) == own)
+        };
         let damaged: Generation = self.damaged()?;
         let is_noted = |&(is_pack, object): &(bool, ObjectId)| {
             if is_pack { &damaged.packs } else { &damaged.layers }.contains(&object)
@@ -18,7 +25,7 @@ impl Repository {
         // Whether it is a pack, and one backup that needs it.
         let mut objects: BTreeMap<(bool, ObjectId), Id> = BTreeMap::new();
         let mut found: Vec<Error> = Vec::new();
-        for id in self.backups(None)? {
+        for id in self.backups(volume)? {
             let Some(manifest) = if_intact(self.manifest(&id))? else {
                 found.extend(
                     self.backups(Some(&id.volume))?

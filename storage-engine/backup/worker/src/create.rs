@@ -9,7 +9,7 @@ use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
-use cairn_client::reports::{BACKUP_DUE, ORIGIN_DAMAGED};
+use cairn_client::reports::{BACKUP_DUE, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, SCRUBBED};
 
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::{self, Stage};
@@ -108,7 +108,9 @@ const fn first_id(volume: &api::Volume) -> u64 {
 /// What a backup notes of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-    let transient: [&str; 6] = [
+    let transient: [&str; 8] = [
+        ORIGIN_CONFIRMED,
+        SCRUBBED,
         failures::LABELS,
         latest::LABEL,
         leases::LABELS,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control as api;
 use cairn_backup_core::{Error, Result};
-use cairn_client::reports::{BACKUP_DUE, FAILED_BACKUP};
+use cairn_client::reports::{BACKUP_DUE, FAILED_BACKUP, SCRUBBED};
 
 use crate::cluster::{Cluster, if_found};
 use crate::leases;
@@ -90,6 +90,7 @@ impl Cluster {
                 || key
                     .strip_prefix(leases::LABELS)
                     .is_some_and(|rest| rest.split('-').next().is_some_and(is_whole_target))
+                || key.strip_prefix(SCRUBBED).is_some_and(is_whole_target)
                 || (key.starts_with(FAILED_BACKUP) && value.starts_with(prefix))
         });
         labels.values_mut().for_each(String::clear);

@@ -9,11 +9,12 @@ use cairn_api::features::Feature;
 use cairn_backup_core::format::{BackupId, RepositoryKey};
 use cairn_backup_core::{Repository, Result};
 use cairn_backup_store::now_unix_s;
-use cairn_client::reports::{BACKUP_DUE, ORIGIN_DAMAGED};
+use cairn_client::reports::{BACKUP_DUE, ORIGIN_CONFIRMED, ORIGIN_DAMAGED};
 
 use crate::cluster::{Cluster, labelling};
 use crate::latest::{Labels, LastBackup};
 use crate::restore::{is_whole, origin_of};
+use crate::scrub;
 
 /// Each renewal is a command of the catalogue. Several may be missed before a backup counts as dead.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
@@ -74,6 +75,10 @@ impl Cluster {
         };
         let labels: Labels = volume.labels.clone().into_iter().collect();
         let is_last = |last: LastBackup<'_>| (last.name, last.created_unix_s) == (id.name.as_str(), id.created_unix_s);
+        let scrubbed: String = scrub::label(repository.key());
+        if is_intact && labels.contains_key(&scrubbed) {
+            self.write_report(&volume.name, &scrubbed, &now_unix_s().to_string());
+        }
         if !is_whole(&volume) && origin_of(&volume).is_some_and(|pin| pin.backup == *id) {
             self.report_origin(&volume, is_intact);
         } else if !is_intact && LastBackup::of(volume.volume_id, &labels).is_some_and(is_last) {
@@ -87,6 +92,14 @@ impl Cluster {
         if volume.labels.get(ORIGIN_DAMAGED) != value.as_ref() {
             self.report(&volume.name, ORIGIN_DAMAGED, &value.unwrap_or_default());
         }
+        if is_intact && volume.asleep {
+            self.confirm_origin(&volume.name);
+        }
+    }
+
+    /// Records that all of the backup is there which a volume sleeps in, or is about to.
+    pub(crate) fn confirm_origin(&self, volume: &str) {
+        self.report(volume, ORIGIN_CONFIRMED, &now_unix_s().to_string());
     }
 
     /// A failure is only logged: it must not stop the work that is reported.

@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, Progress};
 use crate::compat::if_known;
 use crate::create::{KUBERNETES_LABEL, Order};
 use crate::latest::{Labels, LastBackup};
+use crate::scrub;
 use crate::snapshots::name_for;
 use crate::target::{IDLE_MAX, look};
 
@@ -173,6 +174,13 @@ impl Cluster {
         self.yield_to_backups(repository, &order.volume)?;
         // Another cluster may have deleted it during the verification.
         repository.pin(&pin, &manifest)?;
+        // The sleeping volume inherits these labels.
+        self.confirm_origin(&order.volume);
+        self.report(
+            &order.volume,
+            &scrub::label(repository.key()),
+            &crate::now_unix_s().to_string(),
+        );
         let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
             order: Some(order.clone()),
             source_backup: pin.to_string(),
@@ -234,7 +242,7 @@ impl Cluster {
     }
 
     /// Claims the backups that volumes sleep in, and checks that they can be restored.
-    fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
+    pub fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
         let needed: Vec<String> = self.plan_sleep(None)?.needed;
         if needed.is_empty() {
             return Ok(());
@@ -249,7 +257,7 @@ impl Cluster {
             .filter_map(|id| Some((*paths.get(id.to_string().as_str())?, id)))
             .collect();
         let named = needed.iter().filter(|path| path.split('/').next() == Some(target));
-        let checked: BTreeSet<&String> = named.chain(own.iter().map(|(path, _)| *path)).collect();
+        let mut checked: BTreeSet<&String> = named.chain(own.iter().map(|(path, _)| *path)).collect();
         let mut faults: BTreeMap<&String, String> =
             checked.iter().map(|path| (*path, "is missing".to_owned())).collect();
         let mut result: Result<()> = Ok(());
@@ -264,9 +272,12 @@ impl Cluster {
                         .entry(path)
                         .and_modify(|fault| *fault = format!("cannot be restored ({error})"));
                 }
-                checked => {
+                Ok(()) => drop(faults.remove(path)),
+                // Nothing is known of it.
+                Err(error) => {
                     faults.remove(path);
-                    result = result.and(checked);
+                    checked.remove(path);
+                    result = result.and(Err(error));
                 }
             }
         }

@@ -145,7 +145,11 @@ impl Cluster {
         let name: String = name_for(repository, backup);
         self.delete_snapshot(volume, &name)?;
         match if_found(self.volume_once(volume)) {
-            Ok(found) => found.iter().for_each(|volume| self.erase_records(volume, &name)),
+            Ok(None) => {}
+            Ok(Some(volume)) => {
+                self.erase_records(&volume, &name);
+                self.stop_expecting_scrubs(repository, &volume);
+            }
             Err(error) => tracing::warn!(%error, "the dashboard may show a wrong last backup"),
         }
         Ok(())

@@ -8,8 +8,15 @@ use cairn_api::status::MemberRole;
 
 use super::found::{Found, argument};
 use super::observation::Observation;
-use crate::reports::{self, COPY_REPORT, CopyReport, CopyRole, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
+use crate::reports::{
+    self, COPY_REPORT, CopyReport, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE, Replication, SCRUBBED,
+};
 use crate::words::span;
+
+/// Workers confirm a sleeping volume's backup daily, and may miss a day or two.
+const UNCONFIRMED_S_MAX: u64 = 3 * 86_400;
+/// A backup at the start of every month keeps the scrub within this.
+const UNSCRUBBED_S_MAX: u64 = 35 * 86_400;
 
 pub(super) fn all(found: &mut Found, seen: &Observation) {
     let volumes = || {
@@ -38,6 +45,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
         found.add_volumes_with("RestoreStalled", verb, stalled, super::witnesses::paused_restore);
+        unwatched(found, volumes(), seen.unix_s);
         for members in reports::copies(&seen.cluster.volumes) {
             copy(found, &members, seen.unix_s);
             // The worker no longer reports on a volume that the primary has dropped.
@@ -55,6 +63,29 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
         .into_iter()
         .filter(|volume| State::from(*volume).access == Access::Fenced);
     found.add_volumes("VolumeLeftFenced", verb, fenced);
+}
+
+/// Backups that no worker looks after.
+fn unwatched<'a>(found: &mut Found, volumes: impl Iterator<Item = &'a Volume> + Clone, now_s: u64) {
+    let is_older = |time: &String, age_s: u64| time.parse().is_ok_and(|time: u64| now_s.saturating_sub(time) > age_s);
+    let unconfirmed = volumes.clone().filter(|volume| {
+        let confirmed: Option<&String> = volume.labels.get(ORIGIN_CONFIRMED);
+        volume.asleep && !is_origin_damaged(volume) && confirmed.is_none_or(|time| is_older(time, UNCONFIRMED_S_MAX))
+    });
+    let verb: [&str; 2] = [
+        "sleeps in a backup that no worker has checked lately",
+        "sleep in backups that no worker has checked lately",
+    ];
+    found.add_volumes("SleepUnwatched", verb, unconfirmed);
+    let overdue = volumes.filter(|volume| {
+        let mut labels = volume.labels.iter();
+        labels.any(|(key, time)| key.starts_with(SCRUBBED) && is_older(time, UNSCRUBBED_S_MAX))
+    });
+    let verb: [&str; 2] = [
+        "has backups that nothing has read for 35 days",
+        "have backups that nothing has read for 35 days",
+    ];
+    found.add_volumes("VerificationOverdue", verb, overdue);
 }
 
 fn is_origin_damaged(volume: &Volume) -> bool {

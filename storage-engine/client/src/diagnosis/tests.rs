@@ -9,7 +9,7 @@ use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEFT};
 
 use super::{Observation, Problem, diagnose};
 use crate::problems;
-use crate::reports::{COPY_REPORT, CopyRole, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
+use crate::reports::{COPY_REPORT, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
 
 const DAY_S: u64 = 86_400;
 
@@ -92,6 +92,9 @@ const FAULTS: &[(&str, Change)] = &[
     ("FailoverUnfinished", |it| copy(it, "Demoting 1 1 999 900 1")),
     ("FailoverUnfinished", |it| copy(it, "Demoted 1 1 999 900 1")),
     ("FailoverUnfinished", |it| copy(it, "Promoting 1 1 999 900 1")),
+    ("SleepUnwatched", |it| volume(it).asleep = true),
+    ("SleepUnwatched", |it| { sleep(it); it.unix_s += 3 * DAY_S + 1; }),
+    ("VerificationOverdue", |it| { label(it, "cairn.storage/backups-scrubbed-1", "999"); it.unix_s += 35 * DAY_S; }),
     ("RestoreStalled", restore),
     ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
     ("RevertStalled", obstruct_revert),
@@ -110,7 +113,7 @@ const HARMLESS: &[Change] = &[
     |it| it.engines[0].certificate_ends_in_s = Some(7 * 86_400),
     |it| label(it, "cairn.storage/backup-due-1", "1000"),
     |it| label(it, ORIGIN_DAMAGED, "0"),
-    |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
+    |it| { sleep(it); label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
     |it| portal(it, Some("10.0.0.1:3260")),
     |it| portal(it, None),
     |it| witness(it, 300_000),
@@ -123,7 +126,8 @@ const HARMLESS: &[Change] = &[
     |it| { copy(it, "Primary 1 1 999 0 1"); label(it, COPY_LEFT, "shop@1"); },
     |it| { copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1"); },
     |it| { restore(it); label(it, RESTORE_DUE, "1000"); },
-    |it| { restore(it); volume(it).asleep = true; },
+    |it| { restore(it); sleep(it); it.unix_s += 3 * DAY_S; },
+    |it| { label(it, ORIGIN_CONFIRMED, "1"); label(it, "cairn.storage/backups-scrubbed-1", "1000"); it.unix_s += 35 * DAY_S; },
     |it| { restore(it); info(it).rules = Feature::Spec.since() - 1; },
 ];
 
@@ -229,6 +233,11 @@ fn report(seen: &mut Observation, id: &str) {
         problems: [(id.to_owned(), "It is so".to_owned())].into(),
         valid_s: 1,
     });
+}
+
+fn sleep(seen: &mut Observation) {
+    volume(seen).asleep = true;
+    label(seen, ORIGIN_CONFIRMED, "1000");
 }
 
 fn restore(seen: &mut Observation) {

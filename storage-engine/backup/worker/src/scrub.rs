@@ -1,0 +1,103 @@
+//! Keeps backups from going unread.
+//!
+//! Each day has its share of a repository's objects. Daily maintenance reads that share of all backups. Where none runs, a volume's next
+//! backup reads the shares of the days that have passed, of that volume's backups. A label of the volume says how far either has come, so
+//! the work is not done twice, and `cairn status` can tell when nobody does it.
+
+use cairn_api::control::Volume;
+use cairn_backup_core::format::RepositoryKey;
+use cairn_backup_core::{Error, Repository, Result};
+use cairn_backup_store::now_unix_s;
+use cairn_client::reports::SCRUBBED;
+
+use crate::cluster::Cluster;
+use crate::target::SCRUB_DAYS;
+
+const DAY_S: u64 = 86_400;
+
+pub(crate) fn label(key: &RepositoryKey) -> String {
+    format!("{SCRUBBED}{:.8}", key.id().to_string())
+}
+
+/// The share of the day that has this time.
+pub fn share_at(unix_s: u64) -> u8 {
+    u8::try_from(unix_s / DAY_S % u64::from(SCRUB_DAYS)).unwrap_or(0)
+}
+
+/// The shares of the whole days since a time, and the time up to which they reach.
+fn due(since_s: u64, now_s: u64) -> (Vec<u8>, u64) {
+    let since_s: u64 = since_s.min(now_s);
+    let days: u64 = (now_s - since_s) / DAY_S;
+    let shares = (1..=days.min(SCRUB_DAYS.into())).map(|day| share_at(since_s + day * DAY_S));
+    (shares.collect(), since_s + days * DAY_S)
+}
+
+impl Cluster {
+    /// Reads what is due of a volume's backups, and returns the damage. The next backup does without those objects.
+    pub fn scrub_due(&self, repository: &Repository, name: &str) -> Result<Vec<Error>> {
+        let (key, volume): (String, Volume) = (label(repository.key()), self.volume(name)?);
+        let Some(since_s) = volume.labels.get(&key).and_then(|time| time.parse().ok()) else {
+            return Ok(Vec::new());
+        };
+        let (shares, until_s): (Vec<u8>, u64) = due(since_s, now_unix_s());
+        if shares.is_empty() {
+            return Ok(Vec::new());
+        }
+        let damage: Vec<Error> = repository.scrub_some(Some(name), &shares, SCRUB_DAYS)?;
+        self.report(name, &key, &until_s.to_string());
+        Ok(damage)
+    }
+
+    /// From now on the volume's backups have to be read regularly, unless that is so already.
+    pub fn expect_scrubs(&self, repository: &Repository, name: &str) {
+        let key: String = label(repository.key());
+        if self
+            .volume_once(name)
+            .is_ok_and(|volume| !volume.labels.contains_key(&key))
+        {
+            self.report(name, &key, &now_unix_s().to_string());
+        }
+    }
+
+    /// Ends that, if the volume has no backup left.
+    pub(crate) fn stop_expecting_scrubs(&self, repository: &Repository, volume: &Volume) {
+        let key: String = label(repository.key());
+        if volume.labels.contains_key(&key) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
+            self.write_report(&volume.name, &key, "");
+        }
+    }
+
+    /// Records that the day's maintenance has scrubbed a repository, and what it has found.
+    pub fn report_scrubbed(&self, repository: &Repository, damage: &[Error]) -> Result<()> {
+        if !damage.is_empty() {
+            for backup in repository.list(None)?.iter().filter(|backup| backup.is_damaged) {
+                self.report_verified(repository, &backup.id, false);
+            }
+        }
+        let key: String = label(repository.key());
+        self.each_volume(|volume| {
+            if volume.labels.contains_key(&key) {
+                self.write_report(&volume.name, &key, &now_unix_s().to_string());
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_day_is_due_once_however_the_backups_are_spaced() {
+        let (mut since_s, mut read): (u64, Vec<u8>) = (1000, Vec::new());
+        for hours in [1, 23, 25, 47, 200, 201, 721] {
+            let (shares, until_s) = due(since_s, 1000 + hours * 3600);
+            read.extend(shares);
+            since_s = until_s;
+        }
+        read.sort_unstable();
+        assert_eq!(read, Vec::from_iter(0..SCRUB_DAYS));
+        assert_eq!(due(0, 400 * DAY_S).0.len(), usize::from(SCRUB_DAYS));
+        assert_eq!(due(9 * DAY_S, DAY_S), (Vec::new(), DAY_S));
+    }
+}
