@@ -760,6 +760,9 @@ pub struct CreateVolumeRequest {
     /// No overcommit limit refuses the standby of a copy.
     #[prost(enumeration = "Actor", tag = "93")]
     pub actor: i32,
+    /// Clones a standby, or a copy's partial snapshot, although it may hold half a round.
+    #[prost(bool, tag = "99")]
+    pub force: bool,
 }
 /// Setting values, keyed by the names in the manual's volume settings reference. A label's key is "label:KEY".
 #[derive(serde::Serialize)]
@@ -1175,7 +1178,7 @@ pub struct Volume {
     /// no leader responds.
     #[prost(string, tag = "7")]
     pub attached_to: ::prost::alloc::string::String,
-    /// One of "healthy", "degraded", "unavailable", "creating" or "deleting".
+    /// One of "healthy", "corrupt" (healthy but for lost blocks), "degraded", "unavailable", "creating" or "deleting".
     #[prost(string, tag = "8")]
     pub health: ::prost::alloc::string::String,
     /// Incoming replicas, which will replace or add to the existing ones.
@@ -1280,7 +1283,7 @@ pub struct Volume {
     /// Writes are waiting, because a replica is missing and the witness is full.
     #[prost(bool, tag = "113")]
     pub witness_full: bool,
-    /// The volume has gone on without its second replica, so losing the leader's disk would lose data.
+    /// The volume should have several full copies, and has only one. Losing that disk would lose data.
     #[prost(bool, tag = "114")]
     pub one_copy: bool,
     /// Nodes whose replicas differ from the version that clients use. No replica is removed until the volume is salvaged.
@@ -2026,6 +2029,8 @@ pub struct CreateSnapshotsTogetherRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "Freeze", tag = "3")]
     pub freeze: i32,
+    #[prost(enumeration = "Actor", tag = "10")]
+    pub actor: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2627,6 +2632,9 @@ pub struct EngineActivity {
     /// Time until the engine's certificate expires; negative once expired. Absent if there is no certificate.
     #[prost(int64, optional, tag = "5")]
     pub certificate_ends_in_s: ::core::option::Option<i64>,
+    /// The same for the certificate of `\[nbd.tls\]`.
+    #[prost(int64, optional, tag = "20")]
+    pub nbd_certificate_ends_in_s: ::core::option::Option<i64>,
     /// Time until the key service token expires. Absent unless less than half of its lifetime remains despite renewal.
     #[prost(int64, optional, tag = "6")]
     pub key_token_ends_in_s: ::core::option::Option<i64>,
@@ -2764,6 +2772,22 @@ pub struct Change {
     /// Number of consecutive identical requests, of which this entry is the last.
     #[prost(uint32, tag = "9")]
     pub times: u32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanDeletionRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Empty for the volume itself.
+    #[prost(string, tag = "2")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletionPlan {
+    /// Time that it would stay in the recycle bin. 0 if the deletion could not be undone.
+    #[prost(uint64, tag = "1")]
+    pub bin_s: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3556,7 +3580,7 @@ impl ScrubAction {
 pub enum Actor {
     /// A user.
     Unspecified = 0,
-    /// A Cairn backup or copy, which is exempt from tenant quotas.
+    /// A Cairn backup or copy, or a schedule that replaces a snapshot. It is exempt from tenant quotas.
     Cairn = 1,
 }
 impl Actor {
@@ -4389,6 +4413,19 @@ pub mod control_client {
                 request: tonic::Request<super::DeleteVolumeRequest>,
             ) -> Reply<'_, super::DeleteVolumeReply> {
                 caller.unary("/cairn.control.v1.Control/BinVolume", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Tells whether a volume or snapshot would go to the recycle bin if it were deleted now. It changes nothing.
+        pub fn plan_deletion(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanDeletionRequest>,
+        ) -> Reply<'_, super::DeletionPlan> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::PlanDeletionRequest>,
+            ) -> Reply<'_, super::DeletionPlan> {
+                caller.unary("/cairn.control.v1.Control/PlanDeletion", request)
             }
             call(&mut self.0, request.into_request())
         }
@@ -5542,6 +5579,11 @@ pub mod control_server {
             &self,
             request: Request<super::DeleteVolumeRequest>,
         ) -> Result<Response<super::DeleteVolumeReply>, Status>;
+        /// Tells whether a volume or snapshot would go to the recycle bin if it were deleted now. It changes nothing.
+        async fn plan_deletion(
+            &self,
+            request: Request<super::PlanDeletionRequest>,
+        ) -> Result<Response<super::DeletionPlan>, Status>;
         /// Lists the volumes and snapshots in the recycle bin.
         async fn list_bin(
             &self,
@@ -6221,6 +6263,14 @@ pub mod control_server {
             "/cairn.control.v1.Control/BinVolume" => {
                 limits
                     .unary(call, service, |service, request| service.bin_volume(request))
+            }
+            "/cairn.control.v1.Control/PlanDeletion" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.plan_deletion(request),
+                    )
             }
             "/cairn.control.v1.Control/ListBin" => {
                 limits.unary(call, service, |service, request| service.list_bin(request))
