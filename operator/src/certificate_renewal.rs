@@ -17,6 +17,7 @@ use crate::owners;
 use crate::pki::certificates::{CSI_CONTROLLER, ENGINES, Files, VIEWER, identity, secret};
 use crate::pki::pods::{self, Applicant, CERTIFICATE};
 use crate::pki::rotation::Step;
+use crate::pki::scrape_token::{self, DIGEST_FILE};
 
 /// The manager of the secrets' fields.
 const MANAGER: &str = "cairn-operator-certificates";
@@ -53,12 +54,21 @@ pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
     there.extend(applicants.iter().filter_map(Applicant::installed));
     there.extend((!sharing.is_empty()).then_some(&shared.data));
     let step: Step = context.certificates.step(&there);
+    let owners: Result<Vec<OwnerReference>, Error> = owners::owners(&context.client, &context.args).await;
+    // No certificate waits for the token.
+    let token_digest: Option<String> = match &owners {
+        Ok(owners) => scrape_token::digest(&context.client, &context.args.namespace, owners)
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "the token for metrics cannot be used"))
+            .ok(),
+        Err(_) => None,
+    };
     // One pod that cannot be written holds up nobody else.
     let mut granted: Result<(), Error> = Ok(());
     for applicant in &applicants {
-        granted = granted.and(grant(context, applicant, step).await);
+        granted = granted.and(grant(context, applicant, step, token_digest.as_deref()).await);
     }
-    let owners: Vec<OwnerReference> = owners::owners(&context.client, &context.args).await?;
+    let owners: Vec<OwnerReference> = owners?;
     let one = |role: Role, name: &str| vec![(String::new(), identity(role, name))];
     let whom: Vec<(String, Identity)> = one(Role::CsiController, "cairn-csi-controller");
     controller.complete(context, whom, step, &owners).await?;
@@ -94,14 +104,16 @@ fn sharing<'a>(pods: &'a [Arc<Pod>], shared: &Files) -> BTreeSet<&'a str> {
 }
 
 /// Brings the annotations of an engine's pod up to date.
-async fn grant(context: &Context, applicant: &Applicant, step: Step) -> Result<(), Error> {
+async fn grant(context: &Context, applicant: &Applicant, step: Step, token_digest: Option<&str>) -> Result<(), Error> {
     let wanted: Files = context.certificates.grant(applicant, step)?;
-    if wanted == applicant.granted {
+    let new_digest: Option<&str> = token_digest.filter(|digest| applicant.token_digest.as_deref() != Some(digest));
+    if wanted == applicant.granted && new_digest.is_none() {
         return Ok(());
     }
     let annotations: BTreeMap<String, Value> = wanted
         .iter()
         .map(|(file, text)| (pods::annotation(file), json!(String::from_utf8_lossy(&text.0))))
+        .chain(new_digest.map(|digest| (pods::annotation(DIGEST_FILE), json!(digest))))
         .collect();
     let patch: Value = json!({"metadata": {"uid": applicant.uid, "annotations": annotations}});
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);

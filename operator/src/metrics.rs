@@ -1,4 +1,6 @@
 //! The operator's Prometheus endpoint, `/metrics`. Only the leading replica exports metrics about objects.
+//!
+//! Only a scraper with [the token](crate::pki::scrape_token) gets the names of namespaces, schedules and copies.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,10 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
 use axum::Router;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::routing::get;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Where the chart mounts the token.
+const TOKEN_FILE: &str = "/etc/cairn-metrics/token";
 
 /// A page without metrics.
 const NOTHING: &str = "# EOF\n";
@@ -55,7 +60,13 @@ pub(crate) async fn serve(
     address: SocketAddr,
     text: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> anyhow::Result<()> {
-    let told = move || async move { ([(header::CONTENT_TYPE, OPENMETRICS)], text()) };
+    let told = move |headers: HeaderMap| async move {
+        let page: String = match headers.get(header::AUTHORIZATION) {
+            Some(shown) if cairn_tls::bearer::admits(TOKEN_FILE.as_ref(), shown.as_bytes()) => text(),
+            _ => cairn_telemetry::without_names(&text()),
+        };
+        ([(header::CONTENT_TYPE, OPENMETRICS)], page)
+    };
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(told));

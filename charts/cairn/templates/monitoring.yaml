@@ -14,6 +14,7 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   endpoints:
     - port: metrics
+      authorization: {credentials: {name: cairn-metrics, key: token}}
       # Alerts and dashboards name an engine by its node.
       relabelings:
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: instance}
@@ -32,7 +33,12 @@ spec:
     matchLabels:
       {{- include "cairn.selector" (list $ $component) | nindent 6 }}
   # The label `namespace` stays that of a schedule.
-  podMetricsEndpoints: [{port: {{ $port }}, honorLabels: true}]
+  podMetricsEndpoints:
+    - port: {{ $port }}
+      honorLabels: true
+      {{- if eq $component "operator" }}
+      authorization: {credentials: {name: cairn-metrics, key: token}}
+      {{- end }}
 {{- end }}
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule" }}

@@ -18,7 +18,8 @@ use crate::directories;
 use crate::engines::{CONFIG_ANNOTATION, CONTROL_PORT, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
 use crate::pki::host::INSTALLED_DIR;
-use crate::pki::pods::ACCOUNT;
+use crate::pki::pods::{ACCOUNT, annotation};
+use crate::pki::scrape_token::DIGEST_FILE;
 
 /// The headless Service by whose name engines find each other.
 const SERVICE: &str = "cairn-engines";
@@ -201,6 +202,9 @@ fn template(settings: &Settings, surroundings: Surroundings<'_>) -> Result<Value
         json!({"name": "config", "downwardAPI": {"items": [{
             "path": "engine.toml",
             "fieldRef": {"fieldPath": format!("metadata.annotations['{CONFIG_ANNOTATION}']")},
+        }, {
+            "path": DIGEST_FILE,
+            "fieldRef": {"fieldPath": format!("metadata.annotations['{}']", annotation(DIGEST_FILE))},
         }]}}),
         host_path("data", "/var/lib/cairn", "DirectoryOrCreate"),
         host_path("sockets", "/run/cairn", "DirectoryOrCreate"),
@@ -250,6 +254,8 @@ fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Erro
         json!({"name": "CAIRN_HOST", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}),
         // For `kubectl exec ds/cairn-engine -- cairn volume list`.
         json!({"name": "CAIRN_ENGINE", "value": "unix:/run/cairn/control.sock"}),
+        // Not in the configuration, which engines of earlier releases must accept too.
+        json!({"name": "CAIRN_METRICS_TOKEN_FILE", "value": format!("/etc/cairn/{DIGEST_FILE}")}),
     ];
     if let Some(endpoint) = &settings.tracing_endpoint {
         environment.push(json!({"name": "OTEL_EXPORTER_OTLP_ENDPOINT", "value": endpoint}));
@@ -337,7 +343,7 @@ mod tests {
         };
         let engines: DaemonSet = serde_json::from_value(build(&Settings::default(), &seen).unwrap().engines).unwrap();
         assert_eq!(requests::kept_defaults(&engines.metadata), seen.default_requests);
-        let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][3];
+        let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][4];
         assert_eq!(variable["name"], "CAIRN_MEMORY_BUDGET");
         assert_eq!(variable["valueFrom"]["resourceFieldRef"]["resource"], "requests.memory");
     }

@@ -5,5 +5,6 @@ pub(crate) mod certificates;
 pub(crate) mod host;
 pub(crate) mod pods;
 pub(crate) mod rotation;
+pub(crate) mod scrape_token;
 #[cfg(test)]
 mod tests;

@@ -55,6 +55,8 @@ pub(crate) struct Applicant {
     pub(crate) request: String,
     /// What its annotations have now.
     pub(crate) granted: Files,
+    /// The digest of the [scrapers' token](super::scrape_token) that they have.
+    pub(crate) token_digest: Option<String>,
     /// Its sidecar has failed and does not run, so the host may lack what was granted.
     is_failing: bool,
 }
@@ -77,6 +79,10 @@ impl Applicant {
             node: spec.node_name.clone()?,
             request: request(pod).unwrap_or_default(),
             granted: [BUNDLE, CERTIFICATE].into_iter().filter_map(file).collect(),
+            token_digest: pod
+                .annotations()
+                .get(&annotation(super::scrape_token::DIGEST_FILE))
+                .cloned(),
             is_failing: is_failing(pod),
         };
         (!applicant.request.is_empty() || !applicant.granted.is_empty()).then_some(applicant)

@@ -65,6 +65,9 @@ pub struct Args {
     /// Overrides the key `metrics.listen`.
     #[arg(long, value_name = "ADDR")]
     pub metrics_listen: Option<String>,
+    /// Overrides the key `metrics.token_file`.
+    #[arg(long, env = "CAIRN_METRICS_TOKEN_FILE", value_name = "FILE")]
+    pub metrics_token_file: Option<PathBuf>,
     /// Overrides the key `memory_budget`.
     #[arg(long, env = "CAIRN_MEMORY_BUDGET", value_name = "SIZE")]
     pub memory_budget: Option<String>,
@@ -88,6 +91,7 @@ impl Args {
             nbd_listen: self.nbd_listen.clone(),
             nbd_socket: self.nbd_socket.clone(),
             metrics_listen: self.metrics_listen.clone(),
+            metrics_token_file: self.metrics_token_file.clone(),
             memory_budget: self.memory_budget.clone(),
             log_format: self.log_format,
             log_level: self.log_level.clone(),

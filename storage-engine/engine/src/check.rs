@@ -31,6 +31,12 @@ pub fn problems(config: &Config) -> Vec<String> {
         problems.push(error.to_string());
     }
     problems.extend(config.replication_address().err().map(|error| error.to_string()));
+    let token = config.metrics_token_file.as_deref().map(cairn_tls::pem::text);
+    problems.extend(
+        token
+            .and_then(Result::err)
+            .map(|error| format!("metrics.token_file: {error}")),
+    );
     problems.extend(keys(config));
     problems.extend(disks(config));
     if !is_running(&config.data_dir) {

@@ -462,7 +462,7 @@ fn spawn(
 }
 
 async fn serve_metrics(engine: Arc<Engine>, listener: TcpListener, fatal: mpsc::Sender<String>) {
-    if let Err(error) = axum::serve(listener, metrics::router(&engine)).await {
+    if let Err(error) = metrics::serve(&engine, listener).await {
         let _ = fatal.send(format!("the metrics listener ended: {error}")).await;
     }
 }

@@ -1,4 +1,4 @@
-//! What programs tell about themselves: logs and traces.
+//! What programs tell about themselves: logs, metrics and traces.
 //!
 //! Distributed tracing with OpenTelemetry. A call from one Cairn process to another joins the trace of the call that the first is serving.
 //! The context travels in the `traceparent` header of W3C Trace Context, which other programs send too.
@@ -7,8 +7,10 @@
 //! are created or sent.
 #![forbid(unsafe_code)]
 
+mod anonymous;
 mod log;
 mod traces;
 
+pub use anonymous::without_names;
 pub use log::log_writer;
 pub use traces::{Traces, answered, answering, asking};

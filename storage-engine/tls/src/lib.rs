@@ -7,6 +7,8 @@ mod algorithms;
 #[cfg(feature = "connections")]
 mod authority;
 #[cfg(feature = "connections")]
+pub mod bearer;
+#[cfg(feature = "connections")]
 mod bulk;
 #[cfg(feature = "connections")]
 mod credentials;

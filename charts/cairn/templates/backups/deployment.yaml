@@ -62,8 +62,12 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /run/cairn-backup}
             - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
+            - {name: metrics-token, mountPath: /etc/cairn-metrics, readOnly: true}
             {{- include "cairn.backupMounts" . }}
       volumes:
+        # The operator creates it.
+        - name: metrics-token
+          secret: {secretName: cairn-metrics, optional: true}
         - name: config
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         # It asks engines for the same as the CSI controller does.

@@ -12,7 +12,10 @@ spec:
     matchLabels:
       {{- include "cairn.selector" $this | nindent 6 }}
   # The label `namespace` stays that of the schedule.
-  podMetricsEndpoints: [{port: metrics, honorLabels: true}]
+  podMetricsEndpoints:
+    - port: metrics
+      honorLabels: true
+      authorization: {credentials: {name: cairn-metrics, key: token}}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -208,7 +208,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
+    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer, cairn-metrics{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
     verbs: [get, patch, delete]
   {{- with (.Values.iscsi).secretNames }}
   - apiGroups: [""]
@@ -216,6 +216,11 @@ rules:
     resourceNames: {{ toJson . }}
     verbs: [get]
   {{- end }}
+  # An annotation makes the Prometheus Operator read a new token for metrics.
+  - apiGroups: [monitoring.coreos.com]
+    resources: [servicemonitors]
+    resourceNames: [cairn-engines]
+    verbs: [patch]
   # An engine gets its certificate as an annotation of its pod.
   - apiGroups: [""]
     resources: [pods]

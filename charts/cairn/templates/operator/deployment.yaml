@@ -99,7 +99,11 @@ spec:
           volumeMounts:
             - {name: wishes, mountPath: /etc/cairn, readOnly: true}
             - {name: identity, mountPath: /run/cairn-operator}
+            - {name: metrics-token, mountPath: /etc/cairn-metrics, readOnly: true}
       volumes:
+        # The operator creates it.
+        - name: metrics-token
+          secret: {secretName: cairn-metrics, optional: true}
         - name: wishes
           configMap: {name: cairn-wishes}
         # Its own certificate, which no other pod has.

@@ -73,6 +73,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         nbd: nbd(file.nbd)?,
         iscsi: iscsi(file.iscsi)?,
         metrics: optional_address("metrics.listen", file.metrics.listen.as_deref())?,
+        metrics_token_file: file.metrics.token_file,
         disks: disks(file.disk, disk_defaults)?,
         disk_defaults,
         log: LogConfig {

@@ -210,6 +210,8 @@ pub struct FileTls {
 pub struct FileMetrics {
     /// Where `/metrics`, `/healthz` and `/readyz` are served over HTTP; off if absent.
     pub listen: Option<String>,
+    /// The file with the bearer token for which metrics name tenants and PVCs.
+    pub token_file: Option<PathBuf>,
 }
 
 /// `[[disk]]`
@@ -347,6 +349,7 @@ impl FileConfig {
         put(&mut self.nbd.listen, &overrides.nbd_listen);
         put(&mut self.nbd.socket, &overrides.nbd_socket);
         put(&mut self.metrics.listen, &overrides.metrics_listen);
+        put(&mut self.metrics.token_file, &overrides.metrics_token_file);
         put(&mut self.memory_budget, &overrides.memory_budget);
         put(&mut self.log.level, &overrides.log_level);
         if let Some(format) = overrides.log_format {

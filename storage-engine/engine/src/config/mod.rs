@@ -59,6 +59,8 @@ pub struct Config {
     pub iscsi: IscsiConfig,
     /// The metrics and probes listener; none if off.
     pub metrics: Option<SocketAddr>,
+    /// The file with the token for which metrics name tenants and PVCs.
+    pub metrics_token_file: Option<PathBuf>,
     /// The disks that are configured; others are added while the engine runs.
     pub disks: Vec<DiskConfig>,
     /// The settings of the others.
@@ -237,6 +239,8 @@ pub struct Overrides {
     pub nbd_socket: Option<PathBuf>,
     /// `--metrics-listen`
     pub metrics_listen: Option<String>,
+    /// `--metrics-token-file`
+    pub metrics_token_file: Option<PathBuf>,
     /// `--memory-budget`
     pub memory_budget: Option<String>,
     /// `--log-format`

@@ -49,7 +49,8 @@ impl Listener {
                 "give the engine a certificate (`cairn-engine --new-authority NAME` on the first machine, `--join TOKEN` on the others), "
             }
             Self::Nbd => "ask clients for certificates with `client_ca` and `required` in [nbd.tls], ",
-            Self::Iscsi | Self::Metrics => "",
+            Self::Metrics => "set `metrics.token_file`, ",
+            Self::Iscsi => "",
         }
     }
 
@@ -61,7 +62,7 @@ impl Listener {
             Self::Nbd => config.nbd.tls.as_ref().is_some_and(asks_clients),
             // An export without CHAP refuses other machines.
             Self::Iscsi => true,
-            Self::Metrics => false,
+            Self::Metrics => config.metrics_token_file.is_some(),
         }
     }
 

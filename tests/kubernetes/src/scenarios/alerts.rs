@@ -72,12 +72,18 @@ fn job(cluster: &Cluster, monitor: &Value) -> Result<Value> {
         .flat_map(|(hosts, port)| hosts.split(' ').map(move |host| format!("{host}:{port}")))
         .collect();
     ensure!(!targets.is_empty(), "the monitor {name} selects nothing");
-    Ok(
-        json!({"job_name": job, "honor_labels": endpoint["honorLabels"] == true, "static_configs": [{"targets": targets}]}),
-    )
+    let mut job: Value = json!({"job_name": job, "honor_labels": endpoint["honorLabels"] == true, "static_configs": [{"targets": targets}]});
+    let secret: &Value = &endpoint["authorization"]["credentials"];
+    if let Some((name, key)) = secret["name"].as_str().zip(secret["key"].as_str()) {
+        let read: String =
+            format!("kubectl get secret -n {NAMESPACE} {name} -o 'jsonpath={{.data.{key}}}' | base64 -d");
+        job["authorization"] = json!({"credentials": shell(cluster, &read).ok()?.stdout});
+    }
+    Ok(job)
 }
 
-fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
+/// A Prometheus with the chart's monitors and rules.
+pub(super) fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
     let kinds = ["PodMonitor", "PrometheusRule", "ServiceMonitor"]
         .map(|kind| format!("--api-versions=monitoring.coreos.com/v1/{kind}"));
     let template = cluster.helm().args(["template", "cairn", "-n", NAMESPACE]);

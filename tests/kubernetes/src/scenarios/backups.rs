@@ -140,7 +140,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     shell(
         cluster,
         "s3",
-        &format!("wget -qO- http://{pod}:7413/metrics | grep 'last_verified.*yearly.*[}}] [1-9]'"),
+        &format!("wget -qO- http://{pod}:7413/metrics | grep 'last_verified.*[}}] [1-9]'"),
     )?;
     restores::import(cluster, "s3", &get(cluster, "pvc/log", "{.spec.volumeName}")?)?;
     delete(cluster, "schedule")?;

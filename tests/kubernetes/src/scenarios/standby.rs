@@ -107,7 +107,7 @@ pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
     shell(
         cluster,
         "s3",
-        &format!("wget -qO- http://{address}:7413/metrics | grep 'cairn_copy_standby.*db.*[}}] [1-9]'"),
+        &format!("wget -qO- http://{address}:7413/metrics | grep 'cairn_copy_standby.*[}}] [1-9]'"),
     )?;
     delete(cluster, "copy")?;
     run(cluster, "kubectl cairn copy delete vault/default.db")?;

@@ -1,16 +1,20 @@
 //! `/metrics`, `/healthz` and `/readyz` over HTTP.
+//!
+//! Everybody gets an answer, but only a scraper with authority gets the names of tenants and PVCs: one that has the token of
+//! `metrics.token_file`, or that would be admitted without a certificate.
 
 mod collect;
 mod each;
 mod health;
+mod scraper;
 mod values;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::extract::{ConnectInfo, State};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
@@ -21,6 +25,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use self::collect::EngineCollector;
+use self::scraper::{Scraper, Scrapers};
 use crate::clock::now_unix_s;
 use crate::metrics::VolumeSpace;
 use crate::peers::survey::local_groups;
@@ -34,8 +39,17 @@ struct Shared {
     registry: Arc<Registry>,
 }
 
-/// The routes of `engine`.
-pub fn router(engine: &Arc<Engine>) -> Router {
+/// Answers until the listener fails.
+pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
+    let scrapers: Scrapers = Scrapers::new(listener, &engine.config);
+    axum::serve(
+        scrapers,
+        router(engine).into_make_service_with_connect_info::<Scraper>(),
+    )
+    .await
+}
+
+fn router(engine: &Arc<Engine>) -> Router {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(EngineCollector::new(Arc::downgrade(engine))));
     let shared = Shared {
@@ -49,11 +63,20 @@ pub fn router(engine: &Arc<Engine>) -> Router {
         .with_state(shared)
 }
 
-async fn metrics(State(shared): State<Shared>) -> Response {
+async fn metrics(
+    State(shared): State<Shared>,
+    ConnectInfo(scraper): ConnectInfo<Scraper>,
+    headers: HeaderMap,
+) -> Response {
     ask_volumes(&shared.engine).await;
     let mut text = String::new();
     match encode(&mut text, &shared.registry) {
-        Ok(()) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+        Ok(()) => {
+            if !scraper.has_authority(&shared.engine.config, &headers) {
+                text = cairn_telemetry::without_names(&text);
+            }
+            ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response()
+        }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }

@@ -1,0 +1,57 @@
+//! The token for which metrics name namespaces, PVCs and tenants.
+//!
+//! It is in the Secret `cairn-metrics`, which the chart's monitors name and the operator's pods mount. The operator creates it, since a chart
+//! that drew a random one would differ at every rendering. Engines mount no Secret: they get its digest in an annotation of their pods.
+
+use cairn_tls::bearer;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use kube::{Client, ResourceExt as _};
+use serde_json::{Value, json};
+
+use super::certificates::{Files, secret};
+use crate::error::Error;
+
+const SECRET: &str = "cairn-metrics";
+const KEY: &str = "token";
+/// The file of an engine's pod that has the digest, and the annotation from which it comes.
+pub(crate) const DIGEST_FILE: &str = "metrics-token-digest";
+
+/// The token's digest. The token is created if there is none.
+pub(crate) async fn digest(client: &Client, namespace: &str, owners: &[OwnerReference]) -> Result<String, Error> {
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    let there: Secret = if let Some(there) = secrets.get_opt(SECRET).await? {
+        there
+    } else {
+        let token: String = bearer::new_token().map_err(|error| Error::Secret(error.to_string()))?;
+        let data: Files = Files::from([(KEY.to_owned(), ByteString(token.into_bytes()))]);
+        let new: Secret = secret(SECRET, data, namespace, owners);
+        let created: Secret = secrets.create(&PostParams::default(), &new).await?;
+        announce(client, namespace, &created).await;
+        created
+    };
+    let token: Option<&ByteString> = there.data.as_ref().and_then(|data| data.get(KEY));
+    let token: &ByteString = token.ok_or_else(|| Error::Secret(format!("secret '{SECRET}' has no '{KEY}'")))?;
+    Ok(bearer::digest(&String::from_utf8_lossy(&token.0)))
+}
+
+/// The Prometheus Operator rejects a monitor whose Secret is missing, and does not watch Secrets outside Prometheus' namespace. A change of
+/// one monitor makes it read all of them again. A monitor that does not exist yet will find the Secret.
+async fn announce(client: &Client, namespace: &str, created: &Secret) {
+    let kind: ApiResource =
+        ApiResource::from_gvk(&GroupVersionKind::gvk("monitoring.coreos.com", "v1", "ServiceMonitor"));
+    let monitors: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind);
+    let patch: Value = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": created.uid()}}});
+    match monitors
+        .patch("cairn-engines", &PatchParams::default(), &Patch::Merge(&patch))
+        .await
+    {
+        Ok(_) => {}
+        Err(kube::Error::Api(status)) if status.code == 404 => {}
+        Err(error) => {
+            tracing::warn!(%error, "cannot annotate the ServiceMonitor, so Prometheus may get the token late");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Whether a scraper has the authority to see names.
+
+use std::io;
+
+use axum::extract::connect_info::Connected;
+use axum::http::{HeaderMap, header};
+use axum::serve::{self, IncomingStream};
+use cairn_tls::{PlainFrom, bearer};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::access::plain_from;
+use crate::config::{Config, Listener};
+
+/// What a connection says about its client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scraper {
+    needs_token: bool,
+}
+
+impl Scraper {
+    pub(super) fn has_authority(self, config: &Config, headers: &HeaderMap) -> bool {
+        let shown = config
+            .metrics_token_file
+            .as_deref()
+            .zip(headers.get(header::AUTHORIZATION));
+        !self.needs_token || shown.is_some_and(|(file, header)| bearer::admits(file, header.as_bytes()))
+    }
+}
+
+/// A listener that identifies each client.
+pub(super) struct Scrapers {
+    listener: TcpListener,
+    without_token: PlainFrom,
+}
+
+impl Scrapers {
+    pub(super) fn new(listener: TcpListener, config: &Config) -> Self {
+        let without_token: PlainFrom = match config.plain(Listener::Metrics) {
+            // A token that nobody needed would protect nothing.
+            PlainFrom::Everybody if config.metrics_token_file.is_some() => PlainFrom::ThisMachine,
+            configured => configured,
+        };
+        Self {
+            listener,
+            without_token,
+        }
+    }
+}
+
+impl serve::Listener for Scrapers {
+    type Io = TcpStream;
+    type Addr = Scraper;
+
+    async fn accept(&mut self) -> (TcpStream, Scraper) {
+        let (stream, _) = serve::Listener::accept(&mut self.listener).await;
+        let needs_token: bool = plain_from(self.without_token, &stream) == PlainFrom::Nobody;
+        (stream, Scraper { needs_token })
+    }
+
+    fn local_addr(&self) -> io::Result<Scraper> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+impl Connected<IncomingStream<'_, Scrapers>> for Scraper {
+    fn connect_info(stream: IncomingStream<'_, Scrapers>) -> Self {
+        *stream.remote_addr()
+    }
+}

@@ -1,0 +1,73 @@
+//! Bearer tokens (RFC 6750), for callers such as Prometheus that have no certificate.
+//!
+//! A token's file has the token, or its [digest]. So a node can check a token that it could not present itself.
+
+use std::io;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::credentials::hash;
+use crate::pem;
+
+const DIGEST_PREFIX: &str = "sha256:";
+
+/// A random token.
+///
+/// # Errors
+/// If the system gives no random numbers.
+pub fn new_token() -> io::Result<String> {
+    let mut bytes: [u8; 32] = [0; 32];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| io::Error::other("cannot get random numbers from the system"))?;
+    Ok(URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// What stands for a token where it must not be readable.
+pub fn digest(token: &str) -> String {
+    format!(
+        "{DIGEST_PREFIX}{}",
+        URL_SAFE_NO_PAD.encode(hash(token.trim().as_bytes()))
+    )
+}
+
+/// Whether the header `Authorization` has the token of `file`. That is read each time, so a new token needs no restart.
+pub fn admits(file: &Path, authorization: &[u8]) -> bool {
+    let header: Option<(&str, &str)> = std::str::from_utf8(authorization)
+        .ok()
+        .and_then(|text| text.split_once(' '));
+    let Some((_, token)) =
+        header.filter(|(scheme, token)| scheme.eq_ignore_ascii_case("Bearer") && !token.trim().is_empty())
+    else {
+        return false;
+    };
+    // The time that a comparison of digests takes says nothing about the token.
+    pem::text(file).is_ok_and(|known| match known.trim_start_matches('\u{feff}').trim() {
+        known if known.starts_with(DIGEST_PREFIX) => digest(token) == known,
+        known => digest(token) == digest(known),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_token_itself_is_admitted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, token) = (folder.path().join("token"), new_token().unwrap());
+        let admitted = |shown: &str| admits(&file, format!("Bearer {shown}").as_bytes());
+        assert!(!admitted(&token));
+        for known in [format!("{token}\r\n"), digest(&token)] {
+            std::fs::write(&file, known).unwrap();
+            assert!(admitted(&token));
+            assert!(!admitted(&digest(&token)) && !admitted(&new_token().unwrap()) && !admits(&file, b""));
+        }
+        for empty in [String::new(), digest("")] {
+            std::fs::write(&file, empty).unwrap();
+            assert!(!admitted(" "));
+        }
+    }
+}
