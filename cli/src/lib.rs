@@ -22,6 +22,7 @@ mod output;
 mod preflight;
 mod prices;
 mod progress;
+mod redact;
 mod report;
 pub mod views;
 

@@ -1,16 +1,18 @@
 //! `cairn report`: collects a support bundle in one archive.
 //!
-//! It runs a fixed list of commands, none of which can print a secret: the control API returns no keys or tokens, and Kubernetes is never
-//! asked for Secrets or ConfigMaps. Parts that fail are listed in the archive, because a cluster that needs a report may be partly down.
+//! It runs a fixed list of commands. The control API returns no keys or tokens, Kubernetes is never asked for Secrets or ConfigMaps, and
+//! the rest is [redacted](crate::redact). Parts that fail are listed in the archive, because a cluster that needs a report may be partly down.
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::process::{Command, Output as Ran, Stdio};
 use std::time::UNIX_EPOCH;
 
 use cairn_tls::pem;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use serde_json::Value;
 
 use crate::args::{GlobalArgs, ReportArgs};
 use crate::error::CliError;
@@ -18,6 +20,7 @@ use crate::kubernetes::kubectl::{Kubectl, name};
 use crate::kubernetes::plugin::{self, pod::Pod};
 use crate::output::Output;
 use crate::progress::StepBar;
+use crate::redact::Redactor;
 use crate::views::ReportView;
 
 /// Each file, and the words behind `cairn` that print it.
@@ -31,15 +34,15 @@ const OF_ENGINES: [(&str, &str); 8] = [
     ("keys.json", "key status -o json"),
     ("changes.json", "audit --limit 1000 -o json"),
 ];
-/// The same behind `kubectl`, in Cairn's namespace.
+/// The same behind `kubectl`, in Cairn's namespace. Resources are fetched as JSON, redacted, and stored as YAML.
 const OF_KUBERNETES: [(&str, &str); 7] = [
     ("version.txt", "version"),
     ("nodes.txt", "get nodes -o wide"),
     (
         "resources.yaml",
-        "get cairn,volumes.cairn.storage --all-namespaces -o yaml",
+        "get cairn,volumes.cairn.storage --all-namespaces -o json",
     ),
-    ("driver.yaml", "get csidriver csi.cairn.storage -o yaml"),
+    ("driver.yaml", "get csidriver csi.cairn.storage -o json"),
     (
         "pods.txt",
         "get pods,daemonsets,deployments,poddisruptionbudgets -o wide --selector=app.kubernetes.io/name=cairn",
@@ -131,32 +134,52 @@ pub(crate) fn run(global: &GlobalArgs, args: &ReportArgs) -> Result<(), CliError
     Output(global.output).show(&view)
 }
 
-fn write(file: File, parts: Parts, view: &mut ReportView) -> io::Result<()> {
-    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
-    let mut add = |name: &str, content: &[u8]| {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(content.len() as u64);
-        header.set_mode(0o644);
-        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-        archive.append_data(&mut header, format!("cairn-report/{name}"), content)
-    };
+/// Runs the commands, and returns the files' names and redacted contents.
+fn collect(parts: Parts, view: &mut ReportView) -> io::Result<Vec<(String, String)>> {
+    let (mut files, mut redactor): (Vec<(String, String)>, Redactor) = Default::default();
     let (bar, all): (StepBar, u64) = (StepBar::start(), parts.len() as u64);
     for (done, (name, mut command)) in (0..).zip(parts) {
         bar.say(done, all, &name);
         let Ran { status, stdout, stderr } = command.stdin(Stdio::null()).output()?;
-        if !status.success() {
-            view.missing.push(format!(
-                "{name}: {}",
-                String::from_utf8_lossy(&stderr).lines().next().unwrap_or_default()
-            ));
+        let are_resources: bool = Path::new(&name)
+            .extension()
+            .is_some_and(|extension| extension == "yaml");
+        let content: Option<String> = if are_resources {
+            // What cannot be parsed cannot be redacted, and is left out.
+            serde_json::from_slice::<Value>(&stdout).ok().and_then(|mut resources| {
+                redactor.resources(&mut resources);
+                serde_saphyr::to_string(&resources).ok()
+            })
+        } else {
+            (status.success() || !stdout.is_empty()).then(|| String::from_utf8_lossy(&stdout).into_owned())
+        };
+        if !status.success() || content.is_none() {
+            let stderr = String::from_utf8_lossy(&stderr);
+            view.missing
+                .push(format!("{name}: {}", stderr.lines().next().unwrap_or_default()));
         }
-        if status.success() || !stdout.is_empty() {
-            add(&name, &stdout)?;
-            view.files.push(name);
+        if let Some(content) = content {
+            view.files.push(name.clone());
+            files.push((name, content));
         }
     }
     if !view.missing.is_empty() {
-        add("missing.txt", view.missing.join("\n").as_bytes())?;
+        files.push(("missing.txt".to_owned(), view.missing.join("\n")));
+    }
+    Ok(files
+        .into_iter()
+        .map(|(name, content)| (name, redactor.text(&content)))
+        .collect())
+}
+
+fn write(file: File, parts: Parts, view: &mut ReportView) -> io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    for (name, content) in collect(parts, view)? {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(&mut header, format!("cairn-report/{name}"), content.as_bytes())?;
     }
     archive.into_inner()?.finish()?.sync_all()
 }

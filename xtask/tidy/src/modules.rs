@@ -141,7 +141,7 @@ const ENGINE_ROWS: Rows = &[
 
 const CLI: &str = "cli/src";
 const CLI_ROWS: Rows = &[
-    &["error", "moments", "progress"],
+    &["error", "moments", "progress", "redact"],
     &["args", "contexts", "prices"],
     &["views"],
     &["disk", "health", "output"],
