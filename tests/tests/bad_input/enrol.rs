@@ -77,5 +77,36 @@ fn engines_and_people_join_with_a_token_and_nothing_else() -> Result<()> {
     ensure!(created.code == Some(0), "{}", created.text());
     let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "data")?;
     client.write(0, &[7; 4096])?;
-    Ok(())
+    an_expired_login_says_so(&cluster)
+}
+
+/// The first engine has the CA's key. Alice's folder also trusts another CA, as during a rotation.
+fn an_expired_login_says_so(cluster: &Cluster) -> Result<()> {
+    let (home, other) = (cluster.dir().join("alice"), cluster.dir().join("other"));
+    let cairn = |line: &str| {
+        let tool = Tool::new(&cluster.binaries().cli).timeout(LIMIT).dir(&home);
+        tool.args(line.split(' ')).env("CAIRN_CONFIG", home.join("config.toml"))
+    };
+    ensure!(cairn("volume list").ok()?.stderr.is_empty());
+    let listed = cairn("context list -o json").ok()?.json()?;
+    ensure!(listed["contexts"][0]["expires_unix_s"].is_i64(), "{listed}");
+
+    let (own, login) = (cluster.engines[0].config.data_dir.join("tls"), home.join("prod"));
+    cluster.make_authority(&other, "prod")?;
+    cluster.issue("administrator/alice", &other, &login)?;
+    let trusted = std::fs::read_to_string(login.join("authority.pem"))?;
+    ensure!(trusted.contains(&std::fs::read_to_string(own.join("authority.pem"))?));
+    ensure!(trusted.matches("BEGIN").count() == 2, "{trusted}");
+
+    // `cairn` issues none for less than a day.
+    let expire = r#"openssl pkey -in key.pem -pubout -out public.pem
+        echo subjectAltName=URI:spiffe://prod/administrator/alice >names
+        openssl x509 -new -subj /CN=alice -days 0 -force_pubkey public.pem -extfile names \
+            -CA "$0/authority.pem" -CAkey "$0/authority.key" -out certificate.pem"#;
+    Tool::new("sh").args(["-ec", expire]).arg(&own).dir(&login).ok()?;
+    cairn_tests::wait::until("the command warns", LIMIT, || {
+        let said = cairn("volume list").run()?.stderr;
+        ensure!(said.contains("cairn runbook LoginEnds"), "{said}");
+        Ok(())
+    })
 }

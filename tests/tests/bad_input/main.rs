@@ -9,6 +9,7 @@ mod enrol;
 mod export;
 mod full;
 mod local_users;
+mod neighbours;
 mod peers;
 mod settings;
 mod strangers;

@@ -82,6 +82,11 @@ fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<
             let url = cluster.engines[0].iscsi_url("", target);
             anyhow::Ok(Tool::new("iscsi-inq").arg(url).run()?.text())
         };
+        // Without CHAP, loopback admits no other user.
+        let nobody = Tool::new("setpriv").args(["--reuid", "65534", "--regid", "65534", "--clear-groups", "iscsi-inq"]);
+        let said = nobody.arg(cluster.engines[0].iscsi_url("", &before)).run()?.text();
+        ensure!(said.contains("Authorization failure"), "{said}");
+
         cairn("snapshot create disk --name monday")?;
         cairn("volume unexport disk")?;
         ensure!(cairn("volume export disk --iscsi")?["target"] == before);

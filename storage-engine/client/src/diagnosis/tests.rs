@@ -57,6 +57,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("KeysOutOfReach", |it| it.engines[0].key_requests_fail = true),
     ("CertificateEnds", |it| it.engines[0].certificate_ends_in_s = Some(-1)),
     ("CertificateEnds", |it| it.engines[0].nbd_certificate_ends_in_s = Some(1)),
+    ("LoginEnds", |it| it.login_ends_in_s = Some(1)),
     ("KeyTokenEnds", |it| it.engines[0].key_token_ends_in_s = Some(1)),
     ("WritesSlow", |it| it.engines[0].writes_slow = true),
     ("CatalogueUnwritten", |it| it.engines[0].catalogue_unwritten = true),

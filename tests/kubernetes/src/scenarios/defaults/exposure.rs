@@ -1,15 +1,97 @@
 //! Metrics and support bundles, under default settings.
 
-use anyhow::Result;
-use cairn_support::progress;
+use anyhow::{Result, ensure};
+use cairn_support::{apt, progress};
+use cairn_tests::prometheus::Prometheus;
 
 use crate::cluster::Cluster;
-use crate::scenarios::{installation, plugin};
+use crate::scenarios::claims::claim;
+use crate::scenarios::installation::NAMESPACE;
+use crate::scenarios::typing::{apply, await_fields, patiently, typed};
+use crate::scenarios::{alerts, backups, installation, plugin};
+
+const TOKEN: &str = "hvs.not-for-support";
+/// The names of a PVC and of its schedules, which all begin alike.
+const PRIVATE: &str = "payroll";
+const SCHEDULES: &str = "apiVersion: cairn.storage/v1alpha1
+kind: SnapshotSchedule
+metadata: {name: payroll-snapshots}
+spec: {schedule: '@yearly', claims: {}}
+---
+apiVersion: cairn.storage/v1alpha1
+kind: BackupSchedule
+metadata: {name: payroll-backups}
+spec: {schedule: '@yearly', target: none, claims: {}}
+";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
+    let variable: [String; 2] = [("name", "VAULT_TOKEN"), ("value", TOKEN)]
+        .map(|(field, text)| format!("cluster.spec.engine.env[0].{field}={text}"));
     progress::during("helm install", |_| {
-        installation::install(cluster, &["preflight.enabled=false"])
+        installation::install(cluster, &["preflight.enabled=false", &variable[0], &variable[1]])
     })?;
+    apply(cluster, "tenant", &format!("{}---\n{SCHEDULES}", claim(PRIVATE, "")))?;
+    await_fields(cluster, &format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
+    progress::during("the chart's monitors get names", |_| monitors_get_names(cluster))?;
+    progress::during("a pod gets metrics without names", |_| a_pod_gets_no_names(cluster))?;
+    progress::during("a support bundle has no token", |_| bundle_has_no_token(cluster))
+}
+
+fn monitors_get_names(cluster: &Cluster) -> Result<()> {
+    let program = apt::of_prometheus("prometheus")?;
+    cluster.within(|| {
+        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || alerts::start(cluster, &program))?;
+        for series in [
+            r#"cairn_volume_info{claim="default/payroll"}"#,
+            r#"cairn_snapshot_schedule_due_timestamp_seconds{namespace="default",schedule="payroll-snapshots"}"#,
+            r#"cairn_backup_last_success_timestamp_seconds{namespace="default",schedule="payroll-backups"}"#,
+        ] {
+            patiently(series, || {
+                ensure!(!prometheus.query(series)?.is_empty(), "it is absent");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}
+
+fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
+    for (component, port, metric) in [
+        ("engine", 7402, "cairn_volume_info{"),
+        ("operator", 7412, "cairn_snapshot_schedule_due_timestamp_seconds{"),
+        ("backup", 7413, "cairn_backup_last_success_timestamp_seconds{"),
+        ("csi-node", 7411, "cairn_csi_call_duration_seconds"),
+        ("csi-controller", 7410, "cairn_csi_call_duration_seconds"),
+    ] {
+        let pods: String = format!(
+            "get pods -n {NAMESPACE} -l app.kubernetes.io/component={component} -o jsonpath={{.items[*].status.podIP}}"
+        );
+        let fetch: String = format!(
+            "for host in {}; do for path in healthz metrics; do wget -qO- http://$host:{port}/$path || exit 1; done; done",
+            typed(cluster, &pods)?
+        );
+        let pages: String = backups::shell(cluster, PRIVATE, &fetch)?;
+        ensure!(pages.contains(metric), "{component} lacks {metric}");
+        let naming: Option<&str> = pages
+            .lines()
+            .find(|line| line.contains(PRIVATE) || line.contains("=\"default"));
+        ensure!(naming.is_none(), "{component} tells a pod: {naming:?}");
+    }
+    Ok(())
+}
+
+fn bundle_has_no_token(cluster: &Cluster) -> Result<()> {
+    // As by `kubectl apply`, which repeats the spec in an annotation.
+    let line: &str = "kubectl get storagecluster cairn -o json | kubectl apply -f - >&2
+        rm -f report.tgz; kubectl cairn report --file report.tgz >&2; tar -xzOf report.tgz";
+    let bundle: String = patiently("a bundle is written", || {
+        Ok(plugin::shell(cluster, line).dir(&cluster.commands()).ok()?.stdout)
+    })?;
+    for kept in ["name: VAULT_TOKEN", "last-applied-configuration", "the engine runs"] {
+        ensure!(bundle.contains(kept), "the bundle lacks {kept}");
+    }
+    let leaking: Option<&str> = bundle.lines().find(|line| line.contains(TOKEN));
+    ensure!(leaking.is_none(), "the bundle has {leaking:?}");
     Ok(())
 }
