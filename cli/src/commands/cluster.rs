@@ -39,6 +39,8 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
     context.output.show(&RemovedView {
         node,
         lost_volumes: FindingView::all(removed.lost_volumes),
+        rebuilt: removed.rebuilt,
+        waiting: FindingView::all(removed.waiting),
         disks: removed.disks.iter().map(ReplacementView::new).collect(),
     })
 }

@@ -41,6 +41,10 @@ pub struct RemovedView {
     pub disks: Vec<ReplacementView>,
     /// The volumes that have no quorum without it.
     pub lost_volumes: Vec<super::FindingView>,
+    /// How many of its replicas other nodes can take, if the engine says.
+    pub rebuilt: Option<u32>,
+    /// Why the others are not rebuilt yet.
+    pub waiting: Vec<super::FindingView>,
 }
 
 impl View for RemovedView {
@@ -50,8 +54,9 @@ impl View for RemovedView {
             .iter()
             .map(|disk| disk.groups - disk.groups_done.min(disk.groups))
             .sum();
-        let rest: String = match (left as usize).saturating_sub(self.lost_volumes.len()) {
-            0 if self.lost_volumes.is_empty() => ": nothing of it was left.".to_owned(),
+        let with_quorum: usize = (left as usize).saturating_sub(self.lost_volumes.len());
+        let rest: String = match self.rebuilt.map_or(with_quorum, |count| count as usize) {
+            0 if left == 0 && self.lost_volumes.is_empty() => ": nothing of it was left.".to_owned(),
             0 => ".".to_owned(),
             left => format!(
                 ". {} {} rebuilt on other nodes; `cairn disk list` shows the progress.",
@@ -60,6 +65,7 @@ impl View for RemovedView {
             ),
         };
         format!("Node {} is removed{rest}", self.node)
+            + &super::FindingView::paragraph("Not rebuilt yet", &self.waiting)
             + &super::FindingView::paragraph("Not rebuilt, unless a missing node returns", &self.lost_volumes)
     }
 }

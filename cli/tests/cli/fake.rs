@@ -271,7 +271,7 @@ impl Control for Service {
         let disks = spec.disks.iter().map(disk).collect();
         Ok(Response::new(RemoveNodeReply {
             disks,
-            lost_volumes: Vec::new(),
+            ..RemoveNodeReply::default()
         }))
     }
 

@@ -7,6 +7,7 @@ use cairn_tests::cluster::{with, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
+use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
@@ -45,6 +46,21 @@ fn await_witness(cluster: &Cluster, what: &str, holds: fn(u64) -> bool) -> Resul
         let volume: Value = cluster.volume(VOLUME)?;
         let witness: &Value = members(&volume, true).pop().context("it has no witness")?;
         ensure!(witness["allocated_bytes"].as_u64().is_some_and(holds), "{volume}");
+        Ok(())
+    })
+}
+
+/// Waits until the status and the metrics of the second engine agree on whether one copy is left.
+fn await_one_copy(cluster: &Cluster, expected: bool) -> Result<()> {
+    wait::until(&format!("OneCopy is {expected}"), TIMEOUT, || {
+        let status: String = cluster.cairn_to(&[1]).args(["status"]).run()?.text();
+        let config = &cluster.engines[1].config;
+        let metric: Option<f64> = Page::fetch(config.at(config.metrics))?.sum("cairn_volume_one_copy");
+        let told: [bool; 2] = [status.contains("critical OneCopy"), metric == Some(1.0)];
+        ensure!(
+            status.contains("1 volume") && told == [expected; 2],
+            "{metric:?}: {status}"
+        );
         Ok(())
     })
 }
@@ -93,15 +109,20 @@ fn a_volume_in_use_changes_between_one_two_and_three_replicas_on_three_nodes() -
 }
 
 #[test]
-fn a_lost_data_replica_is_rebuilt_on_a_new_node() -> Result<()> {
+fn a_lost_data_replica_leaves_one_copy_until_it_is_rebuilt_on_a_new_node() -> Result<()> {
     with_fresh(&options(), |cluster| {
         let load: Load = start_load(cluster)?;
         cluster.engines[0].kill()?;
         scene::progresses(&load)?;
-        let new: usize = cluster.add_engine(&options())?;
+        await_one_copy(cluster, false)?;
         let remove = || cluster.cairn_to(&[1]).args(["cluster", "remove", "a"]).ok();
-        wait::until("the node is removed", TIMEOUT, remove)?;
+        let said: String = wait::until("the node is removed", TIMEOUT, remove)?.stdout;
+        let is_honest: bool = said.contains("Not rebuilt yet") && said.contains("the replica of volume 'v' on a");
+        ensure!(is_honest && !said.contains("rebuilt on other nodes"), "{said}");
+        await_one_copy(cluster, true)?;
+        let new: usize = cluster.add_engine(&options())?;
         scene::healthy(cluster)?;
+        await_one_copy(cluster, false)?;
         scene::settled(cluster, &[1, WITNESS, new])?;
         let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
         await_witness(cluster, "the witness is empty", |bytes| bytes == 0)?;

@@ -208,6 +208,21 @@ pub(super) fn evacuation(
     results
 }
 
+/// For a node that was declared lost: how many of its replicas get a successor, and why the others get none yet.
+pub fn rebuilds(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> (usize, Vec<(GroupId, String)>) {
+    let begun = catalogue
+        .moves()
+        .filter(|(_, own)| own.leaving.iter().any(|member| member.node == node));
+    let (mut placed, mut waiting): (usize, Vec<(GroupId, String)>) = (begun.count(), Vec::new());
+    for (group, successor) in evacuation(catalogue, seen, node) {
+        match successor {
+            Ok(successor) => placed += usize::from(successor.is_some()),
+            Err(why) => waiting.push((group, why)),
+        }
+    }
+    (placed, waiting)
+}
+
 /// Admits a retirement if every replica of the node finds another place.
 pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Result<(), String> {
     let mut results = evacuation(&with_drain(catalogue, node, true)?, seen, node).into_iter();

@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::ids::NodeId;
+use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::reason::Reason;
 use cairn_catalogue::names::some_of;
+use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord, tiering};
 use cairn_client::regions;
 use tonic::Status;
 
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, feature_gates, lookup, node, route};
+use crate::peers::{convert, fates, feature_gates, lookup, node, observe, route};
 use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
@@ -72,9 +73,17 @@ pub(super) async fn remove(
     engine.signals.wake();
     tracing::info!(node = node.name, id = %node.id, "a node that is gone is removed");
     let view = engine.meta.view();
+    let (placed, waiting) = admission::rebuilds(&view, &observe::everything(engine, &view).await, node.id);
+    let untold = |(group, text): (GroupId, String)| {
+        let volume: String = view.volumes.get(&group).map(|own| own.name.clone()).unwrap_or_default();
+        let is_told: bool = lost_volumes.iter().any(|lost| lost.volume == volume);
+        (!is_told).then_some(api::Finding { volume, text })
+    };
     let disks = node.disks.iter().filter_map(|disk| view.replacements.get(&disk.id));
     Ok(api::RemoveNodeReply {
         disks: regions::replacements(disks.map(|replacement| convert::replacement(&view, replacement))),
+        rebuilt: u32::try_from(placed).ok(),
+        waiting: waiting.into_iter().filter_map(untold).collect(),
         lost_volumes,
     })
 }
