@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(crate) const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+/// The annotation that names the PVC of a snapshot which the operator has taken itself, and so has no PVC in its spec.
+pub(crate) const SOURCE_CLAIM: &str = "cairn.storage/source-claim";
 /// The longest name of an object, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
@@ -62,7 +64,7 @@ pub(crate) async fn volume_of_claim(
     Ok(volume_of(client, &claim).await?.and_then(|volume| volume.spec))
 }
 
-fn snapshot_kind(kind: &str) -> ApiResource {
+pub(crate) fn snapshot_kind(kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind))
 }
 
@@ -74,6 +76,11 @@ pub(crate) fn snapshots(client: &Client, namespace: &str) -> Api<DynamicObject> 
 /// All VolumeSnapshotContents.
 pub(crate) fn contents(client: &Client) -> Api<DynamicObject> {
     Api::all_with(client.clone(), &snapshot_kind("VolumeSnapshotContent"))
+}
+
+/// All VolumeSnapshotClasses.
+pub(crate) fn snapshot_classes(client: &Client) -> Api<DynamicObject> {
+    Api::all_with(client.clone(), &snapshot_kind("VolumeSnapshotClass"))
 }
 
 /// The VolumeSnapshotContent of a VolumeSnapshot, if it is Cairn's and is bound to that VolumeSnapshot.

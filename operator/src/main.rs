@@ -6,6 +6,8 @@
 //! | [`decoding`] | keeps one odd object from stopping a list, a watch or a controller |
 //! | [`cluster`], [`node`], [`pool`] | reconcile `StorageCluster`, `StorageNode` and `StoragePool` |
 //! | [`schedule`] | takes scheduled snapshots |
+//! | [`groups`] | decides which PVCs a schedule takes at one instant |
+//! | [`lost_snapshots`] | marks VolumeSnapshots whose snapshot is gone |
 //! | [`hooks`] | runs commands in pods around scheduled snapshots and backups |
 //! | [`branch`] | clones and restores PVCs into another namespace |
 //! | [`binding`], [`backup_owner`] | decide which volumes, snapshots and backups belong to a namespace |
@@ -46,10 +48,12 @@ mod failover;
 #[cfg(test)]
 mod fakes;
 mod field_managers;
+mod groups;
 mod hash;
 mod health;
 mod hooks;
 mod leader;
+mod lost_snapshots;
 mod metrics;
 mod node;
 mod objects;

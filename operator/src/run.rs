@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
     affinity, branch, certificate_renewal, changed_blocks, cluster, decoding, defaults, drain, failover, leader,
-    metrics, node, pool, quota, revert, schedule, undo, volume,
+    lost_snapshots, metrics, node, pool, quota, revert, schedule, undo, volume,
 };
 
 /// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
@@ -120,6 +120,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
                 node::run(context.clone()),
                 pool::run(context.clone()),
                 schedule::run(context.clone()),
+                Box::pin(lost_snapshots::run(context)),
                 revert::run(context.clone()),
                 Box::pin(undo::run(context.clone())),
                 branch::run(context.clone()),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use cairn_api::claims::BRANCH_PREFIX;
+use cairn_api::claims::{BRANCH_PREFIX, SCHEDULE_PREFIX};
 use cairn_api::control as api;
 use cairn_api::control::SnapshotState;
 use cairn_api::reserved::Owner;
@@ -60,8 +60,12 @@ pub(super) fn told(snapshot: &api::Snapshot) -> csi::Snapshot {
         creation_time: Some(created(snapshot)),
         ready_to_use: snapshot.state() == SnapshotState::Ready,
         // All that were made together have the name of their group. Kubernetes imports no snapshot of a group
-        // that it does not know, so a branch has none.
-        group_snapshot_id: if snapshot.together_id == 0 || id.name.starts_with(BRANCH_PREFIX) {
+        // that it does not know, so those that the operator imports have none.
+        group_snapshot_id: if snapshot.together_id == 0
+            || [BRANCH_PREFIX, SCHEDULE_PREFIX]
+                .iter()
+                .any(|own| id.name.starts_with(own))
+        {
             String::new()
         } else {
             id.name

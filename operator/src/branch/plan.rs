@@ -12,9 +12,7 @@ use super::imports::snapshot_name;
 use super::stored::{self, Stored};
 use crate::claims::{Claim, DRIVER, find};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus};
-
-/// As many as a group snapshot can have.
-const VOLUMES_MAX: usize = 64;
+use crate::groups::MEMBERS_MAX;
 
 /// Volumes that a branch may read now. A plan cannot be made from a status, which a tenant may be able to write.
 pub(super) struct Plan(Vec<BranchedVolume>);
@@ -60,9 +58,9 @@ impl Plan {
         status: &mut VolumeBranchStatus,
     ) -> Result<()> {
         let spec: &VolumeBranchSpec = &branch.spec;
-        if !(1..=VOLUMES_MAX).contains(&self.0.len()) {
+        if !(1..=MEMBERS_MAX).contains(&self.0.len()) {
             return refuse(format!(
-                "namespace {} has {} granted PVCs with a Cairn volume: name 1 to {VOLUMES_MAX}",
+                "namespace {} has {} granted PVCs with a Cairn volume: name 1 to {MEMBERS_MAX}",
                 spec.from,
                 self.0.len()
             ));

@@ -50,7 +50,9 @@ pub(super) async fn snapshot(client: &Client, namespace: &str, name: &str) -> Re
     Ok(text(&content.data["status"]["snapshotHandle"])
         .zip(content.data["status"]["restoreSize"].as_i64())
         .map(|(handle, size_bytes)| Stored {
-            claim: text(&snapshot.data["spec"]["source"]["persistentVolumeClaimName"]).unwrap_or_default(),
+            claim: text(&snapshot.data["spec"]["source"]["persistentVolumeClaimName"])
+                .or_else(|| content.annotations().get(binding::SOURCE_CLAIM).cloned())
+                .unwrap_or_default(),
             handle,
             size_bytes,
             volume_mode: text(&content.data["spec"]["sourceVolumeMode"]),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_api::claims::BRANCH_PREFIX;
-use cairn_api::control::{DeleteSnapshotRequest, ListSnapshotsRequest, Snapshot};
+use cairn_api::control::{DeleteSnapshotRequest, Snapshot};
 use cairn_client::Engines;
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::{Client, ResourceExt as _};
@@ -17,7 +17,7 @@ use super::grant::{Granted, Refusal};
 use super::imports::{Imports, LABEL, SOURCE};
 use crate::context::Context;
 use crate::crds::VolumeBranch;
-use crate::{engines, health};
+use crate::{engines, health, lost_snapshots};
 
 const PAUSE: Duration = Duration::from_secs(10);
 /// The engines are also asked in one of so many passes that find no import.
@@ -85,18 +85,9 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
         return Ok(());
     }
     let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
-    let listed = engines
-        .call("cannot list snapshots", async |client| {
-            client
-                .list_snapshots(ListSnapshotsRequest {
-                    without_space: true,
-                    ..Default::default()
-                })
-                .await
-        })
-        .await?;
+    let listed: Vec<Snapshot> = lost_snapshots::list(&engines, "").await?;
     let needed: Needed = Needed::read(&context.client).await?;
-    for Snapshot { volume, name, .. } in listed.into_inner().snapshots {
+    for Snapshot { volume, name, .. } in listed {
         if name
             .strip_prefix(BRANCH_PREFIX)
             .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && !needed.0.contains_key(uid))
@@ -105,6 +96,7 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
                 volume,
                 name,
                 now: true,
+                ..Default::default()
             };
             let deleted = engines
                 .renewed()

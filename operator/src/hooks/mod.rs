@@ -3,6 +3,9 @@
 //! Before the first command, the pod gets a label and an annotation with the second one. They are a journal: whatever is killed or
 //! deleted, [`Hooks::recover`] runs the second command. They are also a lock, so that one schedule never ends another's quiescence.
 //!
+//! A hook that cannot run has failed: in a namespace where hooks are not allowed, or in a stopped container beside one that may write.
+//! A second command that fails is noted on its pod, which may still hold a lock, until a later one succeeds.
+//!
 //! A run waits for commands only while its [`Budget`] lasts. After that no first command begins, and second ones go on in the background.
 
 mod budget;
@@ -28,14 +31,19 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) use self::budget::Budget;
 use self::spec::Spec;
 use crate::args::HookArgs;
+use crate::conditions::{Finding, State, shortened};
 use crate::decoding;
+use crate::groups::uses;
 
 /// As a label it names the owner, and as an annotation it holds a token and the commands.
 const PENDING: &str = "cairn.storage/hook-pending";
+/// The annotation that says why the last second command has failed.
+const FAILED: &str = "cairn.storage/hook-failed";
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(35);
 const LOCK_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a first command is watched beyond its timeout.
 const OVERTIME_MAX: Duration = Duration::from_secs(1800);
+const NOTE_BYTES_MAX: usize = 250;
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 const TOO_LATE: &str = "the hooks of this run have used up their time, which is the Helm value hooks.deadline";
 
@@ -67,45 +75,34 @@ async fn wait_until(deadline: Instant, work: impl Future<Output = Result<()>> + 
         .map_or(Ok(()), |ended| ended?)
 }
 
+/// The names and ids of its running containers.
+fn containers(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
+    let all = (pod.status.iter())
+        .flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses))
+        .flatten();
+    all.filter_map(|own| {
+        Some((
+            &own.name,
+            own.state.as_ref()?.running.as_ref().and(own.container_id.as_ref())?,
+        ))
+    })
+}
+
 /// The id of the container for its hooks, if that is running. With a wrong annotation it is any, so that the mistake is reported.
 fn running(pod: &Pod) -> Option<&String> {
-    let (status, spec) = (pod.status.as_ref()?, Spec::of(pod).ok());
-    let all = status
-        .container_statuses
-        .iter()
-        .chain(&status.init_container_statuses)
-        .flatten();
-    all.filter(|own| spec.as_ref().is_none_or(|spec| spec.container == own.name))
-        .find_map(|own| own.state.as_ref()?.running.as_ref().and(own.container_id.as_ref()))
+    let spec: Option<Spec> = Spec::of(pod).ok();
+    containers(pod).find_map(|(name, id)| spec.as_ref().is_none_or(|spec| spec.container == *name).then_some(id))
+}
+
+/// Whether it has hooks, and anything in it can write.
+pub(crate) fn is_hooked(pod: &Pod) -> bool {
+    spec::has_hooks(pod) && containers(pod).next().is_some()
 }
 
 /// The time and the commands in a pod's annotation.
 fn read_note(note: &str) -> Option<(Timestamp, Spec)> {
     let (time, spec): (String, Spec) = serde_json::from_str(note).ok()?;
     Some((time.parse().ok()?, spec))
-}
-
-pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
-    pod.spec
-        .iter()
-        .flat_map(|spec| spec.volumes.iter().flatten())
-        .any(|volume| match &volume.persistent_volume_claim {
-            Some(source) => source.claim_name == claim,
-            None => volume.ephemeral.is_some() && claim == format!("{}-{}", pod.name_any(), volume.name),
-        })
-}
-
-/// Splits PVCs so that all of one pod's are in one group.
-pub(crate) fn groups<'a, T>(pods: &[Pod], claims: Vec<&'a T>, name: impl Fn(&T) -> &str) -> Vec<Vec<&'a T>> {
-    let mut groups: Vec<Vec<&T>> = claims.into_iter().map(|claim| vec![claim]).collect();
-    for pod in pods {
-        let joined: Vec<&T> = groups
-            .extract_if(.., |group| group.iter().any(|claim| uses(pod, name(claim))))
-            .flatten()
-            .collect();
-        groups.extend((!joined.is_empty()).then_some(joined));
-    }
-    groups
 }
 
 impl Hooks {
@@ -132,23 +129,36 @@ impl Hooks {
         Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default())
     }
 
-    /// The running pods with hooks, by name: the order in which they are locked.
-    pub(crate) async fn pods(&self, namespace: &str) -> Result<Vec<Pod>> {
-        if !self.namespaces.iter().any(|own| own == namespace) {
-            return Ok(Vec::new());
-        }
+    fn is_allowed(&self, namespace: &str) -> bool {
+        self.namespaces.iter().any(|own| own == namespace)
+    }
+
+    /// The running pods with hooks that use one of the PVCs, by name: the order in which they are locked.
+    async fn pods(&self, namespace: &str, claims: &[&str]) -> Result<Vec<Pod>> {
         let mut pods: Vec<Pod> = ask(Api::namespaced(self.client.clone(), namespace).list(&ListParams::default()))
             .await?
             .items;
-        pods.retain(|pod| running(pod).is_some() && spec::has_hooks(pod) && pod.metadata.deletion_timestamp.is_none());
+        pods.retain(|pod| is_hooked(pod) && claims.iter().any(|claim| uses(pod, claim)));
         pods.sort_by_key(Pod::name_any);
         Ok(pods)
     }
 
+    /// A schedule's `Ready`, if the last second command has failed in a pod that uses one of its PVCs.
+    pub(crate) async fn failure(&self, namespace: &str, claims: &[&str]) -> Result<Option<Finding>> {
+        if !self.is_allowed(namespace) {
+            return Ok(None);
+        }
+        Ok(self.pods(namespace, claims).await?.iter().find_map(|pod| {
+            let (name, why): (String, &String) = (pod.name_any(), pod.annotations().get(FAILED)?);
+            let message: String =
+                format!("pod {name} may still be quiesced, since its post-snapshot hook has failed: {why}");
+            Some(Finding::new("Ready", State::Bad, "HookFailed", message))
+        }))
+    }
+
     /// Runs the first command in each pod that uses one of the PVCs.
     pub(crate) async fn before(&self, namespace: &str, claims: &[&str], budget: &Budget) -> Result<Quiesced> {
-        let mut pods: Vec<Pod> = self.pods(namespace).await?;
-        pods.retain(|pod| claims.iter().any(|claim| uses(pod, claim)));
+        let pods: Vec<Pod> = self.pods(namespace, claims).await?;
         // Even optional hooks wait for the retry. Otherwise every run would skip those of the same last PVCs.
         ensure!(pods.is_empty() || !budget.is_spent(), TOO_LATE);
         budget.spend(|deadline| self.begin_all(&pods, deadline)).await
@@ -172,6 +182,16 @@ impl Hooks {
 
     async fn begin(&self, pod: &Pod, quiesced: &mut Quiesced, deadline: Instant) -> Result<()> {
         let (spec, begun): (Spec, Instant) = (Spec::of(pod)?, Instant::now());
+        let namespace: String = pod.namespace().unwrap_or_default();
+        ensure!(
+            self.is_allowed(&namespace),
+            "hooks may not run in namespace {namespace}: add it to the Helm value hooks.namespaces, or remove the pod's annotations"
+        );
+        ensure!(
+            running(pod).is_some(),
+            "its container {} is not running",
+            spec.container
+        );
         let note: Arc<String> = Arc::new(json!([Timestamp::now().to_string(), spec]).to_string());
         self.active
             .lock()
@@ -214,18 +234,34 @@ impl Hooks {
 
     /// Fails if it may not have run.
     async fn run_second(&self, pod: &Pod, spec: &Spec) -> Result<()> {
+        let ended: Result<Option<String>> = self.try_second(pod, spec).await;
+        let why: Option<String> = ended
+            .as_ref()
+            .map_or_else(|error| Some(format!("{error:#}")), Clone::clone);
+        let why: Option<String> = why.map(|why| shortened(&why, NOTE_BYTES_MAX));
+        if why.as_ref() != pod.annotations().get(FAILED) {
+            let patch: Patch<Value> = Patch::Merge(json!({"metadata": {"annotations": {FAILED: why}}}));
+            ask(self.api(pod).patch(&pod.name_any(), &PatchParams::default(), &patch)).await?;
+        }
+        ended.map(drop)
+    }
+
+    /// Returns why its last try has failed.
+    async fn try_second(&self, pod: &Pod, spec: &Spec) -> Result<Option<String>> {
+        let mut failure: Option<String> = None;
         for pause_s in [0, 1, 5] {
             sleep(Duration::from_secs(pause_s)).await;
             let command: exec::Running = exec::start(&self.api(pod), &pod.name_any(), spec, &spec.post).await?;
             let Ok(ended) = timeout(spec.timeout, command).await else {
                 self.warn(pod, "the post-snapshot hook has not ended in time").await;
-                break;
+                return Ok(Some("it has not ended in time".to_owned()));
             };
-            let Some(why) = ended? else { break };
+            failure = ended?;
+            let Some(why) = &failure else { break };
             self.warn(pod, &format!("the post-snapshot hook has failed: {why}"))
                 .await;
         }
-        Ok(())
+        Ok(failure)
     }
 
     /// False if the pod has changed since it was read.
@@ -307,7 +343,7 @@ impl Hooks {
         let event: Event = Event {
             type_: EventType::Warning,
             reason: "SnapshotHookFailed".to_owned(),
-            note: Some(format!("{note:.250}")),
+            note: Some(shortened(note, NOTE_BYTES_MAX)),
             action: "Hook".to_owned(),
             secondary: None,
         };

@@ -55,8 +55,12 @@ async fn answer(State(world): State<Shared>, request: Request) -> Response {
     let Ok(index) = last.parse::<usize>() else {
         return json!({"metadata": {}, "items": pods}).to_string().into_response();
     };
-    for map in ["labels", "annotations"].into_iter().filter(|_| sent.is_object()) {
-        pods[index]["metadata"][map][PENDING] = sent["metadata"][map][PENDING].clone();
+    for map in ["labels", "annotations"] {
+        for (key, value) in sent["metadata"][map].as_object().into_iter().flatten() {
+            let own: &mut Value = &mut pods[index]["metadata"][map];
+            own[key] = value.clone();
+            own.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        }
     }
     pods[index].to_string().into_response()
 }
@@ -144,17 +148,38 @@ async fn second_commands_run_after_the_deadline_and_are_not_waited_for() {
     assert_eq!(started(&world, "resume"), 12, "recovery leaves them alone");
 }
 
-#[test]
-fn claims_that_pods_connect_are_one_group() {
-    let pod = |claims: [&str; 2]| -> Pod {
-        let volumes: [Value; 2] =
-            claims.map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
-        serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap()
+#[tokio::test]
+async fn a_hook_that_cannot_run_has_failed() {
+    let failure = async |hooks: &Hooks| {
+        let result = hooks.before("shop", &["data"], &Budget::new(PATIENCE)).await;
+        result.err().map(|error| error.to_string()).unwrap_or_default()
     };
-    let found = groups(
-        &[["a", "b"], ["b", "d"], ["x", "y"]].map(pod),
-        vec![&"a", &"b", &"c", &"d"],
-        |claim| claim,
-    );
-    assert_eq!(found, [vec![&"c"], vec![&"d", &"a", &"b"]]);
+    for (on_error, is_refused) in [("fail", true), ("continue", false)] {
+        let (mut hooks, world) = hooks("pause", on_error).await;
+        hooks.namespaces.clear();
+        assert_eq!(failure(&hooks).await.contains("hooks.namespaces"), is_refused);
+        assert_eq!(started(&world, ""), 0);
+    }
+    let (hooks, world) = hooks("[]", "fail").await;
+    world.lock().unwrap().pods[0]["status"]["containerStatuses"][0]["name"] = json!("writer");
+    assert!(failure(&hooks).await.contains("container db is not running"));
+    world.lock().unwrap().pods[0]["status"] = json!({});
+    assert_eq!(failure(&hooks).await, "", "nothing in that pod writes");
+}
+
+#[tokio::test]
+async fn a_failed_second_command_shows_until_a_later_one_succeeds() {
+    let (hooks, world) = hooks("[]", "fail").await;
+    world.lock().unwrap().pods.truncate(1);
+    for (post, reason) in [("resume", Some("HookFailed")), ("[]", None)] {
+        for (key, value) in [("post-snapshot", post), ("hook-timeout", "1s")] {
+            world.lock().unwrap().pods[0]["metadata"]["annotations"][format!("cairn.storage/{key}")] = json!(value);
+        }
+        let budget: Budget = Budget::new(PATIENCE);
+        let quiesced: Quiesced = hooks.before("shop", &["data"], &budget).await.unwrap();
+        hooks.after(quiesced, &budget).await.unwrap();
+        let found = hooks.failure("shop", &["data"]).await.unwrap();
+        assert_eq!(found.map(|finding| finding.reason), reason);
+        assert_eq!(hooks.failure("shop", &["other"]).await.unwrap(), None);
+    }
 }

@@ -9,16 +9,19 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::api::{Patch, PatchParams};
 use kube::core::Selector;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::snapshot::ScheduledSnapshot;
 use crate::binding;
 use crate::context::{Context, Error};
 use crate::crds::SnapshotSchedule;
+use crate::lost_snapshots::Existing;
 
 /// The label by which a schedule knows its snapshots.
 pub(super) const LABEL: &str = "cairn.storage/schedule";
-const HOOKS: &str = "cairn.storage/hooks";
+/// The label with the name of the group snapshot that a snapshot belongs to.
+pub(super) const INSTANT: &str = "cairn.storage/instant";
+pub(super) const HOOKS: &str = "cairn.storage/hooks";
 /// What Kubernetes writes at a claim for which a driver has made the volume.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The longest name of an object, in bytes.
@@ -75,12 +78,41 @@ pub(super) async fn taken(
     namespace: &str,
     schedule: &str,
 ) -> Result<Option<Vec<ScheduledSnapshot>>, Error> {
-    let of_schedule = ListParams::default().labels(&format!("{LABEL}={schedule}"));
-    match snapshots(context, namespace).list(&of_schedule).await {
-        Ok(list) => Ok(Some(list.items.iter().filter_map(read).collect())),
+    match list(context, namespace, schedule).await {
+        Ok(list) => Ok(Some(list.iter().filter_map(read).collect())),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+async fn list(context: &Context, namespace: &str, schedule: &str) -> kube::Result<Vec<DynamicObject>> {
+    let of_schedule: ListParams = ListParams::default().labels(&format!("{LABEL}={schedule}"));
+    Ok(snapshots(context, namespace).list(&of_schedule).await?.items)
+}
+
+/// The same, each as good as the catalogue says. Kubernetes may not know yet that one was lost.
+pub(super) async fn verified(
+    context: &Context,
+    namespace: &str,
+    schedule: &str,
+) -> anyhow::Result<Vec<ScheduledSnapshot>> {
+    let existing: Existing = Existing::read(context).await?;
+    let mut all: Vec<ScheduledSnapshot> = Vec::new();
+    for object in list(context, namespace, schedule).await? {
+        let Some(mut snapshot) = read(&object) else { continue };
+        let content: Value = json!(binding::content_of(&context.client, &object).await?);
+        snapshot.is_good = existing.has(&content).await?.unwrap_or(snapshot.is_good);
+        all.push(snapshot);
+    }
+    Ok(all)
+}
+
+/// The name of a snapshot's PVC.
+fn source(snapshot: &DynamicObject) -> Option<&str> {
+    let noted: Option<&str> = snapshot.annotations().get(binding::SOURCE_CLAIM).map(String::as_str);
+    snapshot.data["spec"]["source"]["persistentVolumeClaimName"]
+        .as_str()
+        .or(noted)
 }
 
 /// A snapshot that is not being deleted.
@@ -88,10 +120,11 @@ fn read(snapshot: &DynamicObject) -> Option<ScheduledSnapshot> {
     if snapshot.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let text = |pointer: &str| snapshot.data.pointer(pointer).and_then(serde_json::Value::as_str);
+    let text = |pointer: &str| snapshot.data.pointer(pointer).and_then(Value::as_str);
     Some(ScheduledSnapshot {
         name: snapshot.name_any(),
-        claim: text("/spec/source/persistentVolumeClaimName")?.to_owned(),
+        claim: source(snapshot)?.to_owned(),
+        instant: snapshot.labels().get(INSTANT).cloned(),
         at: snapshot.creation_timestamp()?.0,
         is_good: snapshot.data.pointer("/status/readyToUse") == Some(&json!(true)),
         is_cut: text("/status/creationTime").is_some(),
@@ -213,9 +246,8 @@ pub(super) async fn are_confirmed(
 
 /// Whether a snapshot is of this schedule and claim.
 fn is_of(snapshot: &DynamicObject, schedule: &str, claim: &Claim) -> bool {
-    let source = snapshot.data.pointer("/spec/source/persistentVolumeClaimName");
     let label = snapshot.labels().get(LABEL);
-    label.is_some_and(|label| label == schedule) && source == Some(&json!(claim.name))
+    label.is_some_and(|label| label == schedule) && source(snapshot) == Some(&claim.name)
 }
 
 /// The first says of what it is, why, and of when. The second is nobody else's.
@@ -280,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_read_as_the_snapshotter_writes_it() {
-        let object = |status: serde_json::Value| {
+        let object = |status: Value| {
             let object = json!({
                 "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
                 "metadata": {"name": "a", "creationTimestamp": "2026-12-20T02:30:00Z"},

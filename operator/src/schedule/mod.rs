@@ -1,16 +1,18 @@
 //! The `SnapshotSchedule` controller: takes snapshots of PVCs on a cron schedule, and deletes those that no retention rule keeps.
 //!
-//! [`calendar`] and [`retention`] decide, and [`claims`] calls Kubernetes. Runs that were missed while no operator ran are made up by a
+//! [`calendar`] and [`retention`] decide, [`claims`] calls Kubernetes, and [`together`] takes the PVCs of a pod at one instant.
+//! Runs that were missed while no operator ran are made up by a
 //! single run. A snapshot's name is derived from PVC, schedule and time, so a retry after a crash creates no duplicate.
 
 mod calendar;
 mod claims;
 mod metrics;
+mod quota;
 mod retention;
 mod round;
 mod snapshot;
+mod together;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,11 +25,11 @@ use kube::runtime::watcher;
 
 pub(crate) use self::calendar::Calendar;
 use self::claims::Claim;
-use self::round::Attempts;
+use self::round::{Attempts, Due};
 pub(crate) use self::snapshot::ScheduledSnapshot;
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
-use crate::crds::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
+use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
 use crate::decoding;
 
 /// The manager of the fields that this controller writes.
@@ -103,32 +105,38 @@ async fn carry_out(
     let since = status.last_scheduled.as_ref().map_or(made, |time| time.0);
     let due = calendar.due(since, now).filter(|_| !spec.suspend);
     let mut failure: Option<anyhow::Error> = None;
-    if let Some(due) = due {
-        failure = Box::pin(attempts.take(context, schedule, &claims, due)).await.err();
+    let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
+    if let Some(last) = due {
+        let due: Due<'_> = Due {
+            claims: &claims,
+            taken: &taken,
+            replacing: calendar.replacing(&names, &taken, &spec.keep, now),
+            first: calendar.next(since).unwrap_or(last),
+            last,
+        };
+        failure = Box::pin(attempts.take(context, schedule, &due)).await.err();
         if failure.is_none() {
-            status.last_scheduled = Some(Time(due));
+            status.last_scheduled = Some(Time(last));
         }
         taken = claims::taken(context, &namespace, &name).await?.unwrap_or_default();
     }
-    if !spec.suspend {
-        clear(context, &namespace, calendar, &spec.keep, &taken).await?;
-    }
+    failure = failure.or(Box::pin(clear(context, schedule, calendar, &taken)).await.err());
+    let hook: Option<Finding> = context.hooks.failure(&namespace, &names).await.unwrap_or_else(|error| {
+        failure.get_or_insert(error);
+        None
+    });
     status.claims = count(claims.len());
     status.snapshots = count(taken.len());
     status.next = calendar.next(now).filter(|_| !spec.suspend).map(Time);
     let asked = status.last_scheduled.as_ref().map(|time| time.0);
-    let had_a_chance = claims
-        .iter()
-        .filter(|claim| asked.is_some_and(|asked| claim.since <= asked));
-    let last = had_a_chance.map(|claim| last_good(claim, &taken).unwrap_or(claim.since));
-    status.last_success = last.min().map(Time);
+    status.last_success = asked.and_then(|asked| last_success(&claims, &taken, asked));
     let first_due: Option<Timestamp> = served_until(schedule, status).and_then(|since| calendar.next(since));
     let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due, now);
     let pause = if is_all_ready && failure.is_none() { LATER } else { SOON };
     let recent: Finding = failure.map_or(recent, |error| {
         Finding::new("Recent", State::Bad, "Failed", format!("{error:#}"))
     });
-    let good: Finding = outlook(status.next.as_ref(), spec.suspend);
+    let good: Finding = hook.unwrap_or_else(|| outlook(status.next.as_ref(), spec.suspend));
     let until = status.next.as_ref().map(|next| next.0.duration_since(now));
     let until = until.and_then(|until| Duration::try_from(until).ok()).unwrap_or(LATER);
     Ok((
@@ -163,21 +171,28 @@ fn outlook(next: Option<&Time>, is_suspended: bool) -> Finding {
 /// Deletes what nothing asks to keep.
 async fn clear(
     context: &Context,
-    namespace: &str,
+    schedule: &SnapshotSchedule,
     calendar: &Calendar,
-    keep: &Keep,
     taken: &[ScheduledSnapshot],
-) -> Result<(), Error> {
-    let mut by_claim: BTreeMap<&str, Vec<&ScheduledSnapshot>> = BTreeMap::new();
-    for snapshot in taken {
-        by_claim.entry(&snapshot.claim).or_default().push(snapshot);
+) -> anyhow::Result<()> {
+    let (namespace, spec) = (schedule.namespace().unwrap_or_default(), &schedule.spec);
+    if spec.suspend || calendar.surplus(taken, &spec.keep, Timestamp::now()).is_empty() {
+        return Ok(());
     }
-    for snapshots in by_claim.into_values() {
-        for gone in calendar.expired(snapshots, keep, Timestamp::now()) {
-            claims::delete(context, namespace, &gone.name).await?;
-        }
+    let verified: Vec<ScheduledSnapshot> = claims::verified(context, &namespace, &schedule.name_any()).await?;
+    for gone in calendar.surplus(&verified, &spec.keep, Timestamp::now()) {
+        claims::delete(context, &namespace, &gone.name).await?;
     }
     Ok(())
+}
+
+/// Since when all claims that were there at `asked` have a good snapshot.
+fn last_success(claims: &[Claim], taken: &[ScheduledSnapshot], asked: Timestamp) -> Option<Time> {
+    let had_a_chance = claims.iter().filter(|claim| claim.since <= asked);
+    had_a_chance
+        .map(|claim| last_good(claim, taken).unwrap_or(claim.since))
+        .min()
+        .map(Time)
 }
 
 fn count(length: usize) -> i64 {
@@ -320,6 +335,7 @@ mod tests {
                 .map(|at| ScheduledSnapshot {
                     name: at.to_string(),
                     claim: String::new(),
+                    instant: None,
                     at: *at,
                     is_good: true,
                     is_cut: true,

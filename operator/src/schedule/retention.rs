@@ -1,6 +1,6 @@
 //! Retention: which snapshots or backups of a schedule may be deleted. Hours, days, weeks and months are those of its time zone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::ZonedDateTime;
 use k8s_openapi::jiff::Timestamp;
@@ -13,6 +13,53 @@ use crate::crds::Keep;
 type Period = fn(&ZonedDateTime) -> [i16; 4];
 
 impl Calendar {
+    /// The snapshots of all claims that may go. A group snapshot stays whole while any claim keeps its part.
+    pub(super) fn surplus<'a>(
+        &self,
+        all: &'a [ScheduledSnapshot],
+        keep: &Keep,
+        now: Timestamp,
+    ) -> Vec<&'a ScheduledSnapshot> {
+        let mut by_claim: BTreeMap<&str, Vec<&ScheduledSnapshot>> = BTreeMap::new();
+        for snapshot in all {
+            by_claim.entry(&snapshot.claim).or_default().push(snapshot);
+        }
+        let mut gone: Vec<&ScheduledSnapshot> = by_claim
+            .into_values()
+            .flat_map(|own| self.expired(own, keep, now))
+            .collect();
+        let names: BTreeSet<&String> = gone.iter().map(|snapshot| &snapshot.name).collect();
+        let kept = all
+            .iter()
+            .filter(|snapshot| snapshot.is_good && !names.contains(&snapshot.name));
+        let kept: BTreeSet<&String> = kept.filter_map(|snapshot| snapshot.instant.as_ref()).collect();
+        gone.retain(|snapshot| !snapshot.is_good || snapshot.instant.as_ref().is_none_or(|own| !kept.contains(own)));
+        gone
+    }
+
+    /// Those of the claims that lose a good snapshot once each has a new one.
+    pub(super) fn replacing<'a>(
+        &self,
+        claims: &[&'a str],
+        all: &[ScheduledSnapshot],
+        keep: &Keep,
+        now: Timestamp,
+    ) -> Vec<&'a str> {
+        let new = claims.iter().map(|claim| ScheduledSnapshot {
+            name: String::new(),
+            claim: (*claim).to_owned(),
+            instant: None,
+            at: now,
+            is_good: true,
+            is_cut: true,
+            problem: None,
+        });
+        let after: Vec<ScheduledSnapshot> = new.chain(all.iter().cloned()).collect();
+        let gone: Vec<&ScheduledSnapshot> = self.surplus(&after, keep, now);
+        let loses = |claim: &&str| gone.iter().any(|own| own.is_good && own.claim == *claim);
+        claims.iter().copied().filter(loses).collect()
+    }
+
     /// The snapshots of one claim that nothing asks to be kept. Those that are not good yet, or never become so, count for nothing, and
     /// go when there is a newer good one. Those that have failed before their instant go with any newer one. Those dated after `now` stay,
     /// and take nobody's place.
@@ -82,6 +129,7 @@ mod tests {
         ScheduledSnapshot {
             name: at.to_string(),
             claim: "data".to_owned(),
+            instant: None,
             at,
             is_good,
             is_cut: is_good,
@@ -159,5 +207,48 @@ mod tests {
         ];
         assert_eq!(left(&all, &Keep::default()), ["2026-11-01T00", "2026-11-01T03"]);
         assert_eq!(left(&all[1..], &Keep::default()), ["2026-11-01T03"]);
+    }
+
+    #[test]
+    fn a_group_snapshot_stays_whole_while_one_claim_keeps_it() {
+        let member = |(claim, hour, is_good): (&str, u8, bool)| ScheduledSnapshot {
+            name: format!("{claim}-{hour}"),
+            claim: claim.to_owned(),
+            instant: Some(hour.to_string()),
+            ..taken(at(&format!("2026-11-01T0{hour}:00:00Z")), is_good)
+        };
+        let (calendar, now) = (Calendar::new("@hourly", None).unwrap(), at("2026-11-02T00:00:00Z"));
+        let keep = Keep {
+            latest: 1,
+            ..Keep::default()
+        };
+        for (is_good, gone) in [(true, 2), (false, 0)] {
+            let all = [
+                ("data", 1, true),
+                ("wal", 1, true),
+                ("data", 2, true),
+                ("wal", 2, is_good),
+            ]
+            .map(member);
+            assert_eq!(calendar.surplus(&all, &keep, now).len(), gone);
+        }
+    }
+
+    #[test]
+    fn a_claim_replaces_a_snapshot_once_it_has_all_that_it_keeps() {
+        let all = [taken(at("2026-11-01T00:00:00Z"), true)];
+        let (calendar, now) = (Calendar::new("@hourly", None).unwrap(), at("2026-11-02T00:00:00Z"));
+        let replacing = |latest: u32| {
+            calendar.replacing(
+                &["data", "new"],
+                &all,
+                &Keep {
+                    latest,
+                    ..Keep::default()
+                },
+                now,
+            )
+        };
+        assert_eq!([1, 2].map(replacing), [vec!["data"], vec![]]);
     }
 }

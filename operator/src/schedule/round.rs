@@ -1,18 +1,23 @@
-//! Takes the snapshots of one scheduled time, between the hooks of their pods. A failure for one pod does not block the others.
+//! Takes the snapshots of one scheduled time, group by group, between the hooks of their pods. A failure for one group does not block the
+//! others.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use cairn_api::control::Actor;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::claims::{self, Claim};
+use super::quota;
 use super::snapshot::ScheduledSnapshot;
+use super::together::Together;
 use crate::context::Context;
 use crate::crds::SnapshotSchedule;
+use crate::groups;
 use crate::hooks::{self, Budget, Quiesced};
 
 /// How long pods stay quiescent for the snapshot controller.
@@ -21,15 +26,31 @@ const CUT_TIME_MAX: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_secs(30);
 const MEMORY: Duration = Duration::from_secs(40 * 86_400);
 
+/// What a schedule has to do.
+pub(super) struct Due<'a> {
+    pub(super) claims: &'a [Claim],
+    pub(super) taken: &'a [ScheduledSnapshot],
+    /// The PVCs of which retention deletes a snapshot afterwards.
+    pub(super) replacing: Vec<&'a str>,
+    /// The first scheduled time that is not done.
+    pub(super) first: Timestamp,
+    /// The last one, which makes up for the others.
+    pub(super) last: Timestamp,
+}
+
 struct Round<'a> {
     context: &'a Context,
     schedule: &'a SnapshotSchedule,
     namespace: String,
     due: Timestamp,
+    first_due: Timestamp,
     budget: Budget,
+    replacing: &'a [&'a str],
+    /// As whom those get their snapshots, if the quota has no room for them.
+    at_quota: Option<Actor>,
 }
 
-/// The last attempt for each group of PVCs with hooks. Snapshots that no attempt here vouches for are taken again.
+/// The last attempt for each group that is not simply left to the snapshotter. Snapshots that no attempt here vouches for are taken again.
 #[derive(Default)]
 pub(super) struct Attempts(Mutex<BTreeMap<(Option<String>, String), Attempt>>);
 
@@ -41,29 +62,49 @@ struct Attempt {
     result: Result<(), String>,
 }
 
+impl Due<'_> {
+    /// The PVCs whose newest snapshots are of one group snapshot.
+    fn earlier_groups(&self) -> Vec<Vec<&str>> {
+        let mut by_instant: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
+        for claim in self.claims {
+            let own = self.taken.iter().filter(|own| own.claim == claim.name);
+            if let Some(instant) = own.max_by_key(|own| own.at).and_then(|own| own.instant.as_ref()) {
+                by_instant.entry(instant).or_default().push(&claim.name);
+            }
+        }
+        by_instant.into_values().collect()
+    }
+}
+
 impl Attempts {
-    pub(super) async fn take(
-        &self,
-        context: &Context,
-        schedule: &SnapshotSchedule,
-        claims: &[Claim],
-        due: Timestamp,
-    ) -> Result<()> {
+    pub(super) async fn take(&self, context: &Context, schedule: &SnapshotSchedule, due: &Due<'_>) -> Result<()> {
+        let namespace: String = schedule.namespace().unwrap_or_default();
+        let pods: Vec<Pod> = groups::pods(&context.client, &namespace).await?;
         let round: Round<'_> = Round {
             context,
             schedule,
-            namespace: schedule.namespace().unwrap_or_default(),
-            due,
+            at_quota: match due.replacing.is_empty() {
+                true => None,
+                false => quota::actor(context, &namespace, due.claims.len() as u64).await?,
+            },
+            namespace,
+            due: due.last,
+            first_due: due.first,
             budget: context.hooks.budget(),
+            replacing: &due.replacing,
         };
-        let pods: Vec<Pod> = context.hooks.pods(&round.namespace).await?;
-        let (hooked, plain): (Vec<&Claim>, Vec<&Claim>) = claims
-            .iter()
-            .partition(|claim| pods.iter().any(|pod| hooks::uses(pod, &claim.name)));
-        let mut result: Result<()> = Ok(());
+        let (mut result, mut plain): (Result<()>, Vec<&Claim>) = (Ok(()), Vec::new());
+        let all: Vec<Vec<&Claim>> = groups::split(&pods, &due.earlier_groups(), due.claims, |claim| &claim.name);
         // These come first, so that they do not queue behind the others at the snapshot controller.
-        for group in hooks::groups(&pods, hooked, |claim| &claim.name) {
-            result = result.and(self.attempt(&round, &group).await.map_err(anyhow::Error::msg));
+        for group in all {
+            let is_hooked: bool = pods
+                .iter()
+                .any(|pod| hooks::is_hooked(pod) && groups::uses(pod, &group[0].name));
+            if is_hooked || round.actor(&group).is_some() {
+                result = result.and(Box::pin(self.attempt(&round, &group)).await.map_err(anyhow::Error::msg));
+            } else {
+                plain.extend(group);
+            }
         }
         result.and(round.create(&plain).await)
     }
@@ -94,6 +135,14 @@ impl Attempts {
 }
 
 impl Round<'_> {
+    /// As whom the operator takes the group's snapshots itself. `None` if the snapshotter can take them.
+    fn actor(&self, group: &[&Claim]) -> Option<Actor> {
+        let is_replacing: bool = group.iter().all(|claim| self.replacing.contains(&claim.name.as_str()));
+        self.at_quota
+            .filter(|_| is_replacing)
+            .or((group.len() > 1).then_some(Actor::Unspecified))
+    }
+
     fn is_of(&self, claim: &Claim, snapshot: &ScheduledSnapshot) -> bool {
         snapshot.claim == claim.name
             && claims::names(claim, &self.schedule.name_any(), self.due).contains(&snapshot.name)
@@ -118,18 +167,39 @@ impl Round<'_> {
             return Ok(());
         }
         self.discard(group).await?;
-        let names: Vec<&str> = group.iter().map(|claim| claim.name.as_str()).collect();
-        let quiesced: Quiesced = self.context.hooks.before(&self.namespace, &names, &self.budget).await?;
-
-        let result: Result<()> = self
-            .cut(group)
-            .await
-            .and(self.context.hooks.after(quiesced, &self.budget).await);
-        if result.is_err() {
-            // They may be taken after the second command.
-            return result.and(self.discard(group).await);
+        if let Some(actor) = self.actor(group)
+            && let Some(together) = Together::new(self.context, self.schedule, group).await?
+        {
+            return self.take_together(group, &together, actor).await;
+        }
+        if let Err(error) = self.between_hooks(group, self.cut(group)).await {
+            // They may be taken after the second command. The first failure is the one to report.
+            let _ = self.discard(group).await;
+            return Err(error);
         }
         Ok(claims::confirm(self.context, self.schedule, group, self.due).await?)
+    }
+
+    async fn take_together(&self, group: &[&Claim], together: &Together<'_>, actor: Actor) -> Result<()> {
+        together.clean(self.first_due).await?;
+        let result: Result<()> = match self.between_hooks(group, together.cut(actor)).await {
+            Ok(()) => together.import(self.due).await,
+            failed => failed,
+        };
+        if result.is_err() {
+            return result
+                .and(self.discard(group).await)
+                .and(together.clean(self.first_due).await);
+        }
+        result
+    }
+
+    async fn between_hooks(&self, group: &[&Claim], cut: impl Future<Output = Result<()>>) -> Result<()> {
+        let names: Vec<&str> = group.iter().map(|claim| claim.name.as_str()).collect();
+        let quiesced: Quiesced = self.context.hooks.before(&self.namespace, &names, &self.budget).await?;
+        Box::pin(cut)
+            .await
+            .and(self.context.hooks.after(quiesced, &self.budget).await)
     }
 
     /// Returns once their names are free.

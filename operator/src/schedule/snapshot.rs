@@ -7,6 +7,8 @@ use k8s_openapi::jiff::Timestamp;
 pub(crate) struct ScheduledSnapshot {
     pub(crate) name: String,
     pub(crate) claim: String,
+    /// The name of its group snapshot.
+    pub(crate) instant: Option<String>,
     pub(crate) at: Timestamp,
     pub(crate) is_good: bool,
     /// Its instant has passed, although a backup may still be uploading.

@@ -8,6 +8,9 @@ pub const MIGRATION_PREFIX: &str = "cairn-migrate-";
 /// The start of the name of the snapshots that a `VolumeBranch` takes. Its uid follows.
 pub const BRANCH_PREFIX: &str = "cairn-branch-";
 
+/// The start of the name of the group snapshots that a `SnapshotSchedule` takes.
+pub const SCHEDULE_PREFIX: &str = "cairn-schedule-";
+
 /// Labels and annotations that deployment tools leave on what they apply. Flux also leaves Helm's, so it comes first.
 const MARKS: [(&str, &str); 5] = [
     ("kustomize.toolkit.fluxcd.io/name", "Flux"),

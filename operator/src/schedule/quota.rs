@@ -1,0 +1,74 @@
+//! Lets a schedule at its tenant's limit take the snapshots after which retention deletes as many.
+//!
+//! A tenant can forge what retention counts. So the limit is passed only from below or at it, and by one snapshot for each PVC.
+
+use anyhow::Result;
+use cairn_api::control::{Actor, ListTenantsRequest, Tenant};
+use cairn_api::quota::{SNAPSHOT_SPACE, SNAPSHOTS};
+use cairn_client::Engines;
+
+use crate::context::Context;
+use crate::{engines, health};
+
+/// As whom to take such snapshots. `None` if the quota has room for `count` more anyway.
+pub(super) async fn actor(context: &Context, namespace: &str, count: u64) -> Result<Option<Actor>> {
+    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let mut tenant: Tenant = read(&engines, namespace, true).await?;
+    if limit(&tenant, SNAPSHOT_SPACE).is_some() {
+        tenant = read(&engines, namespace, false).await?;
+    }
+    Ok(decide(&tenant, count))
+}
+
+async fn read(engines: &Engines, name: &str, without_space: bool) -> Result<Tenant> {
+    let request: ListTenantsRequest = ListTenantsRequest {
+        name: name.to_owned(),
+        without_space,
+    };
+    let listed = engines.call("cannot read the quota", async move |client| {
+        client.list_tenants(request.clone()).await
+    });
+    Ok(listed.await?.into_inner().tenants.pop().unwrap_or_default())
+}
+
+fn limit(tenant: &Tenant, resource: &str) -> Option<u64> {
+    tenant.quota.as_ref()?.limits.get(resource).copied()
+}
+
+fn decide(tenant: &Tenant, count: u64) -> Option<Actor> {
+    let exceeds = |resource: &str, more: u64| {
+        let used: u64 = tenant.used.get(resource).copied().unwrap_or(0);
+        limit(tenant, resource).is_some_and(|limit| used.saturating_add(more) > limit)
+    };
+    if exceeds(SNAPSHOTS, 0) {
+        return Some(Actor::Unspecified);
+    }
+    (exceeds(SNAPSHOTS, count) || exceeds(SNAPSHOT_SPACE, 1)).then_some(Actor::Cairn)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::control::Quota;
+
+    use super::*;
+
+    #[test]
+    fn a_limit_is_passed_only_once() {
+        let at = |used: u64| {
+            let quota = Quota {
+                limits: [(SNAPSHOTS.to_owned(), 4)].into(),
+                ..Quota::default()
+            };
+            let tenant = Tenant {
+                quota: Some(quota),
+                used: [(SNAPSHOTS.to_owned(), used)].into(),
+                ..Tenant::default()
+            };
+            decide(&tenant, 2)
+        };
+        assert_eq!(
+            [2, 3, 4, 5].map(at),
+            [None, Some(Actor::Cairn), Some(Actor::Cairn), Some(Actor::Unspecified)]
+        );
+    }
+}
