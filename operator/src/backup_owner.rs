@@ -11,7 +11,37 @@ use cairn_backup::{name_at, parse_instant};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt as _};
 
+use crate::binding;
 use crate::hash::hash;
+
+/// The parts of a scheduled backup's name.
+pub(crate) struct ScheduledName<'a> {
+    /// `SCHEDULE-HASH`, which all backups of one schedule share.
+    pub(crate) stem: &'a str,
+    schedule: &'a str,
+    hash: &'a str,
+    pub(crate) due_unix_s: u64,
+}
+
+impl<'a> ScheduledName<'a> {
+    pub(crate) fn parse(backup: &'a str) -> Option<Self> {
+        let (before_time, _): (usize, &str) = backup.rmatch_indices('-').nth(1)?;
+        let stem: &str = &backup[..before_time];
+        let (schedule, hash): (&str, &str) = stem.rsplit_once('-').filter(|(_, hash)| hash.len() == 16)?;
+        let due_unix_s: u64 = parse_instant(&backup[before_time + 1..]).ok()?;
+        Some(Self {
+            stem,
+            schedule,
+            hash,
+            due_unix_s,
+        })
+    }
+
+    /// Whether it has the former hash, so that only its manifest proves its namespace.
+    pub(crate) fn is_weak(&self) -> bool {
+        !self.hash.starts_with('n')
+    }
+}
 
 /// A namespace of one cluster, since it was last created.
 pub(crate) struct BackupOwner {
@@ -34,11 +64,19 @@ impl BackupOwner {
 
     /// The namespace that has this name now.
     pub(crate) async fn read(client: &Client, cluster: &str, namespace: &str) -> Result<Self> {
-        let object: Namespace = Api::all(client.clone()).get(namespace).await?;
+        let found: Option<Self> = Self::find(client, cluster, namespace).await?;
+        found.with_context(|| format!("there is no namespace {namespace}"))
+    }
+
+    /// The same, if there is one.
+    pub(crate) async fn find(client: &Client, cluster: &str, namespace: &str) -> Result<Option<Self>> {
+        let Some(object) = binding::get(&Api::<Namespace>::all(client.clone()), namespace).await? else {
+            return Ok(None);
+        };
         let created = object
             .creation_timestamp()
             .context("a namespace has no creation time")?;
-        Ok(Self::new(cluster, namespace, created.0.as_second().try_into()?))
+        Ok(Some(Self::new(cluster, namespace, created.0.as_second().try_into()?)))
     }
 
     /// The name of the backups that one of its schedules makes for this time.
@@ -46,14 +84,11 @@ impl BackupOwner {
         format!("{schedule}-{}-{}", self.hash, name_at(unix_s))
     }
 
-    /// The schedule that has made a backup, or `None` if the backup is not this owner's.
+    /// The schedule that has made a backup, or `None` if the backup is not this owner's. See also [`ScheduledName::is_weak`].
     pub(crate) fn schedule_of<'a>(&self, backup: &'a str) -> Option<&'a str> {
-        let (before_time, _): (usize, &str) = backup.rmatch_indices('-').nth(1)?;
-        let (schedule, hash): (&str, &str) = backup[..before_time].rsplit_once('-')?;
-        let is_in_life = |due_unix_s: u64| due_unix_s >= self.created_unix_s;
-        ((hash == self.hash || hash == self.former_hash)
-            && parse_instant(&backup[before_time + 1..]).is_ok_and(is_in_life))
-        .then_some(schedule)
+        let name: ScheduledName<'_> = ScheduledName::parse(backup)?;
+        let is_own: bool = name.hash == self.hash || name.hash == self.former_hash;
+        (is_own && name.due_unix_s >= self.created_unix_s).then_some(name.schedule)
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Claim {
     pub(crate) is_temporary: bool,
     pub(crate) attributes_class: Option<String>,
     pub(crate) is_asleep: bool,
+    /// Its volume was created for it, without a source.
+    pub(crate) began_empty: bool,
 }
 
 pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelector) -> Result<Vec<Claim>> {
@@ -128,6 +130,8 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
         attributes_class: spec.volume_attributes_class_name.clone(),
         since: volume.creation_timestamp()?.0.max(sleep_changed(claim)),
         objects,
+        began_empty: source.volume_handle == format!("pvc-{}", claim.uid().unwrap_or_default())
+            && (claim.spec.iter()).all(|own| own.data_source.is_none() && own.data_source_ref.is_none()),
         is_asleep: claim.annotations().contains_key(cairn_api::labels::SLEEPING),
         is_temporary: claim.metadata.deletion_timestamp.is_some()
             || claim.owner_references().iter().any(|owner| owner.kind == "Pod"),

@@ -9,7 +9,7 @@ use kube::{Resource as _, ResourceExt as _};
 
 use super::plan::Plan;
 use super::pod::{MANAGER, Pod, time};
-use crate::claims::Claim;
+use super::subjects::Subject;
 use crate::crds::{Backup, BackupSpec};
 
 const LABEL: &str = "cairn.storage/schedule";
@@ -38,15 +38,11 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
             name_at(id.created_unix_s),
             id.session.to_string()
         );
-        let claim: Option<&Claim> = plan.claims.iter().find(|claim| claim.volume == id.volume);
+        let subject: Option<&Subject> = plan.subjects.of(id);
         let spec = BackupSpec {
             handle: format!("{}/{id}", plan.schedule.spec.target),
-            claim: claim
-                .map(|claim| claim.name.clone())
-                .or_else(|| shown.get(&name)?.claim.clone()),
-            volume_mode: claim
-                .and_then(|claim| claim.objects[1]["spec"]["volumeMode"].as_str().map(str::to_owned))
-                .or_else(|| shown.get(&name)?.volume_mode.clone()),
+            claim: subject.map(|own| own.claim.clone()).filter(|claim| !claim.is_empty()),
+            volume_mode: subject.and_then(|own| own.volume_mode.clone()),
             size_bytes: id.size_bytes.cast_signed(),
             created: Some(time(id.created_unix_s)),
             verified: verified_unix_s.map(time),

@@ -14,6 +14,7 @@ mod round;
 mod schedules;
 mod secrets;
 mod sleep;
+mod subjects;
 mod targets;
 mod worker;
 

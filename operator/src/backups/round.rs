@@ -1,4 +1,4 @@
-//! One run of a backup schedule: back up, verify by test restore, apply retention. A failure for one PVC does not block the others.
+//! One run of a backup schedule: back up, verify by test restore, apply retention. A failure for one group of PVCs does not block the others.
 
 use anyhow::{Context as _, Result};
 use cairn_backup::{
@@ -12,22 +12,39 @@ use super::pod::TIMEOUT;
 use crate::claims::Claim;
 use crate::hooks::{Budget, Hooks, Quiesced};
 
-pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks, runtime: &Handle) -> Result<()> {
-    let repository: Repository = target.open(runtime, TIMEOUT)?;
+/// `due` are the PVCs that lacked a backup in the last listing.
+pub(super) fn run(
+    plan: &Plan,
+    due: &[Claim],
+    cluster: &Cluster,
+    target: &Target,
+    hooks: &Hooks,
+    runtime: &Handle,
+) -> Result<()> {
+    let repository: Repository = open(due, cluster, target, runtime)?;
     if plan.schedule.spec.lock_days > 0 {
         target.location.require_locks(runtime, TIMEOUT)?;
     }
     let mut listed: Vec<Listed> = repository.list(None)?;
-    let lacking: Vec<&Claim> = plan.lacking(&listed);
-    let groups: Vec<&[Claim]> = match plan.schedule.spec.together && !lacking.is_empty() {
-        true => vec![&plan.claims],
-        false => lacking.into_iter().map(std::slice::from_ref).collect(),
-    };
     let budget: Budget = hooks.budget();
-    let mut results: Vec<Result<()>> = groups
-        .into_iter()
-        .map(|claims| back_up(plan, cluster, &repository, claims, hooks, &budget, runtime))
-        .collect();
+    let mut results: Vec<Result<()>> = Vec::new();
+    for group in plan.groups() {
+        let lacking: usize = plan.lacking_in(&listed, group).len();
+        if lacking == 0 {
+            continue;
+        }
+        let attempt = |unix_s: u64| {
+            let order: Order = order(plan, group, unix_s, plan.replaces(&listed, group));
+            back_up(plan, cluster, &repository, (group, &order), hooks, &budget, runtime)
+        };
+        let instant: u64 = plan.instant(&listed, group);
+        results.push(match attempt(instant) {
+            Err(error) if lacking < group.len() && matches!(error.downcast_ref(), Some(Error::Conflict(_))) => {
+                attempt(plan.instant_after(instant))
+            }
+            ended => ended,
+        });
+    }
     let made: usize = results.len();
     if made > 0 {
         listed = repository.list(None)?;
@@ -55,32 +72,40 @@ fn bytes_per_s(plan: &Plan) -> Option<u64> {
         .map(|mib| mib.min(u32::MAX.into()) << 20)
 }
 
+/// Opens a target for the backups of these PVCs, whose volumes show a failure.
+pub(super) fn open(claims: &[Claim], cluster: &Cluster, target: &Target, runtime: &Handle) -> Result<Repository> {
+    let volumes: Vec<String> = claims.iter().map(|claim| claim.volume.clone()).collect();
+    Ok(target
+        .open(runtime, TIMEOUT)
+        .inspect_err(|_| cluster.report_unopened(target, &volumes))?)
+}
+
+fn order(plan: &Plan, claims: &[Claim], unix_s: u64, replaces_one: bool) -> Order {
+    let lock_days: u32 = plan.schedule.spec.lock_days;
+    let labels = |claim: &Claim| [(KUBERNETES_LABEL.to_owned(), claim.objects.to_string())].into();
+    Order {
+        volumes: claims
+            .iter()
+            .map(|claim| (claim.volume.clone(), labels(claim)))
+            .collect(),
+        name: plan.name(unix_s),
+        locked_until_unix_s: (lock_days > 0).then(|| now_unix_s() + u64::from(lock_days) * 86_400),
+        bytes_per_s: bytes_per_s(plan),
+        // Another pod may have made them.
+        keeps_existing: true,
+        replaces_one,
+    }
+}
+
 fn back_up(
     plan: &Plan,
     cluster: &Cluster,
     repository: &Repository,
-    claims: &[Claim],
+    (claims, order): (&[Claim], &Order),
     hooks: &Hooks,
     budget: &Budget,
     runtime: &Handle,
 ) -> Result<()> {
-    let spec = &plan.schedule.spec;
-    let order = Order {
-        volumes: claims
-            .iter()
-            .map(|claim| {
-                (
-                    claim.volume.clone(),
-                    [(KUBERNETES_LABEL.to_owned(), claim.objects.to_string())].into(),
-                )
-            })
-            .collect(),
-        name: plan.name(),
-        locked_until_unix_s: (spec.lock_days > 0).then(|| now_unix_s() + u64::from(spec.lock_days) * 86_400),
-        bytes_per_s: bytes_per_s(plan),
-        // Another pod may have made them.
-        keeps_existing: true,
-    };
     let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
     let with_hooks: AroundCut<'_> = &|cut| {
         let failed = |error: anyhow::Error| Error::Failed(format!("{error:#}"));
@@ -94,7 +119,7 @@ fn back_up(
             .and(taken)
     };
     for Made { backup, .. } in cluster
-        .back_up_with(repository, &order, &|_, _, _| {}, with_hooks)
+        .back_up_with(repository, order, &|_, _, _| {}, with_hooks)
         .with_context(|| format!("no backup of {}", names.join(", ")))?
     {
         tracing::info!(backup = %backup.id, figures = ?backup.manifest.figures, warnings = ?backup.warnings, "made");

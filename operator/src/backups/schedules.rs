@@ -1,5 +1,7 @@
 //! Reconciles `BackupSchedule`s: offers due jobs to the worker, and reports the age of the backups.
 
+use std::sync::Arc;
+
 use anyhow::Result;
 use cairn_api::units::ByteSize;
 use cairn_backup::{Cluster, Listed, Target};
@@ -11,14 +13,16 @@ use tokio::time::Instant;
 
 use super::plan::Plan;
 use super::pod::{MANAGER, Pod, time};
+use super::subjects::NEW_VOLUME;
 use super::targets::{Open, Targets};
 use super::worker::{Job, Worker};
 use super::{mirrors, round};
 use crate::backup_owner::BackupOwner;
-use crate::claims;
+use crate::claims::{self, Claim};
 use crate::conditions::{Finding, State, ready};
 use crate::context::write_status;
 use crate::crds::{BackupSchedule, BackupScheduleStatus};
+use crate::groups;
 use crate::hooks::Hooks;
 use crate::schedule::Calendar;
 
@@ -36,15 +40,14 @@ pub(super) async fn look(
         targets.get(&spec.target),
     ) {
         (Err(problem), _) => vec![Finding::new("Ready", State::Bad, "ScheduleInvalid", problem)],
-        (_, None) => vec![Finding::new(
-            "Ready",
-            State::Bad,
-            "NoTarget",
-            format!(
+        (Ok(calendar), None) => {
+            report_missed(pod, schedule, &calendar, worker);
+            let message: String = format!(
                 "the BackupTarget {0} is missing or unusable: `kubectl describe backuptarget {0}`",
                 spec.target
-            ),
-        )],
+            );
+            vec![Finding::new("Ready", State::Bad, "NoTarget", message)]
+        }
         (Ok(calendar), Some(open)) => follow(pod, schedule, looked, calendar, open, worker, &mut status)
             .await
             .unwrap_or_else(|error| vec![Finding::new("Ready", State::Bad, "Failed", format!("{error:#}"))]),
@@ -52,6 +55,64 @@ pub(super) async fn look(
     status.conditions = pod.judge(schedule, &status.conditions, &findings).await;
     let api: Api<BackupSchedule> = Api::namespaced(pod.client.clone(), &schedule.namespace().unwrap_or_default());
     Ok(write_status(&api, MANAGER, schedule, schedule.status.as_ref(), &status).await?)
+}
+
+/// Has the volumes show that their backup is due, and that the target cannot be opened.
+fn report_missed(pod: &Pod, schedule: &BackupSchedule, calendar: &Calendar, worker: &mut Worker) {
+    let last: Option<&Time> = schedule.status.as_ref().and_then(|status| status.last_success.as_ref());
+    let is_due: bool = last.is_none_or(|last| calendar.due(last.0, Timestamp::now()).is_some());
+    let known: Option<Target> = pod.files.load(&schedule.spec.target).ok();
+    let Some(target) = known.filter(|_| is_due && !schedule.spec.suspend) else {
+        return;
+    };
+    let (pod, selector) = (pod.clone(), schedule.spec.claims.clone());
+    let namespace: String = schedule.namespace().unwrap_or_default();
+    worker.offer(Job {
+        namespace: namespace.clone(),
+        owner: format!("{}/missed", schedule.uid().unwrap_or_default()),
+        occasion: format!("{last:?}"),
+        target: schedule.spec.target.clone(),
+        work: Box::new(move |runtime| {
+            let selected: Vec<Claim> = runtime.block_on(claims::find(&pod.client, &namespace, &selector))?;
+            round::open(&selected, &runtime.block_on(pod.cluster())?, &target, runtime).map(drop)
+        }),
+    });
+}
+
+async fn plan(
+    pod: &Pod,
+    cluster: &Cluster,
+    schedule: &BackupSchedule,
+    calendar: Calendar,
+    open: &Open,
+) -> Result<Plan> {
+    let namespace: String = schedule.namespace().unwrap_or_default();
+    let selected: Vec<Claim> = claims::find(&pod.client, &namespace, &schedule.spec.claims).await?;
+    let owner: BackupOwner = BackupOwner::read(&pod.client, cluster.id(), &namespace).await?;
+    let mut plan: Plan = Plan::new(
+        schedule,
+        calendar,
+        selected,
+        (owner, Arc::clone(&open.subjects)),
+        Timestamp::now(),
+    );
+    if plan.claims.len() > 1 && !schedule.spec.together {
+        plan.group(&groups::pods(&pod.client, &namespace).await?, &open.backups);
+    }
+    Ok(plan)
+}
+
+/// Since when every PVC has a backup, or a verified one.
+fn oldest(plan: &Plan, all: &[Listed], must_be_verified: bool) -> Option<Time> {
+    if !plan.suspects.is_empty() {
+        return None;
+    }
+    // Each has a verified backup of its present content.
+    if plan.is_all_asleep {
+        return Some(Time(plan.due));
+    }
+    let newest = |claim: &Claim| Some(plan.newest(all, &claim.volume, must_be_verified)?.created_unix_s);
+    plan.claims.iter().map(newest).min()?.map(time)
 }
 
 async fn follow(
@@ -64,30 +125,8 @@ async fn follow(
     status: &mut BackupScheduleStatus,
 ) -> Result<Vec<Finding>> {
     let (cluster, now): (Cluster, Timestamp) = (pod.cluster().await?, Timestamp::now());
-    let selected: Vec<claims::Claim> = claims::find(
-        &pod.client,
-        &schedule.namespace().unwrap_or_default(),
-        &schedule.spec.claims,
-    )
-    .await?;
-    let namespace: BackupOwner =
-        BackupOwner::read(&pod.client, cluster.id(), &schedule.namespace().unwrap_or_default()).await?;
-    let plan = Plan::new(schedule, calendar, selected, namespace, now);
-    let oldest = |verified: bool| {
-        // Each has a verified backup of its present content.
-        if plan.is_all_asleep {
-            return Some(Time(plan.due));
-        }
-        plan.claims
-            .iter()
-            .map(|claim| {
-                plan.newest(&open.backups, &claim.volume, verified)
-                    .map(|id| id.created_unix_s)
-            })
-            .min()?
-            .map(time)
-    };
-    (status.last_success, status.last_verified) = (oldest(false), oldest(true));
+    let plan: Plan = plan(pod, &cluster, schedule, calendar, open).await?;
+    [status.last_success, status.last_verified] = [false, true].map(|verified| oldest(&plan, &open.backups, verified));
     status.next = plan.calendar.next(now).filter(|_| !schedule.spec.suspend).map(Time);
     if looked <= Some(open.listed)
         && let Err(error) = mirrors::show(pod, &plan, &open.backups).await
@@ -96,9 +135,18 @@ async fn follow(
     }
     let owner: String = schedule.uid().unwrap_or_default();
     let failure: Option<&str> = worker.failure(&owner);
-    let findings: Vec<Finding> = judge(&plan, &open.backups, status, failure);
-    let is_due: bool =
-        failure.is_some() || !plan.lacking(&open.backups).is_empty() || !plan.unproved(&open.backups).is_empty();
+    let mut findings: Vec<Finding> = judge(&plan, &open.backups, status, failure);
+    let names: Vec<&str> = plan.claims.iter().map(|claim| claim.name.as_str()).collect();
+    if findings[0].state != State::Bad
+        && let Some(hook) = pod
+            .hooks
+            .failure(&schedule.namespace().unwrap_or_default(), &names)
+            .await?
+    {
+        findings[0] = hook;
+    }
+    let due: Vec<Claim> = plan.lacking(&open.backups).into_iter().cloned().collect();
+    let is_due: bool = failure.is_some() || !due.is_empty() || !plan.unproved(&open.backups).is_empty();
     if is_due && !schedule.spec.suspend {
         let (target, occasion): (Target, String) = (
             open.target.clone(),
@@ -110,7 +158,7 @@ async fn follow(
             owner,
             occasion,
             target: schedule.spec.target.clone(),
-            work: Box::new(move |runtime| round::run(&plan, &cluster, &target, &hooks, runtime)),
+            work: Box::new(move |runtime| round::run(&plan, &due, &cluster, &target, &hooks, runtime)),
         });
     }
     Ok(findings)
@@ -169,6 +217,15 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
 
 fn recent(plan: &Plan, all: &[Listed]) -> Finding {
     match (plan.flawed(all).first(), plan.lacking(all).len()) {
+        _ if !plan.suspects.is_empty() => Finding::new(
+            "Ready",
+            State::Bad,
+            "ClaimReplaced",
+            format!(
+                "these PVCs began empty, and are not backed up, since their names have backups of other volumes: {}. Restore them, or annotate them with {NEW_VOLUME}=true",
+                plan.suspects.join(", ")
+            ),
+        ),
         _ if plan.claims.is_empty() && !plan.is_all_asleep => Finding::new(
             "Ready",
             State::Bad,

@@ -4,13 +4,16 @@
 //! A repository's key is never deleted from the shared Secret, because it may be the last way to the backups. When its target is deleted or
 //! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target
 //! whose recovery key does not.
+//!
+//! Tools replace the user's Secret. So the shared one also has each target's recovery key, once that has opened the repository, and a
+//! Secret without one gets it back.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, RecoveryKey, Target};
+use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -33,6 +36,20 @@ struct Given(Api<Secret>, Secret);
 impl Given {
     fn value(&self, key: &str) -> Option<Vec<u8>> {
         Some(self.1.data.as_ref()?.get(key)?.0.clone())
+    }
+
+    fn recovery_key(&self) -> Option<Vec<u8>> {
+        self.value(RECOVERY_KEY).filter(|key| !key.is_empty())
+    }
+
+    /// Fails if the Secret has changed since it was read.
+    async fn put_recovery_key(&self, key: &[u8]) -> kube::Result<Secret> {
+        let key: ByteString = ByteString(key.to_vec());
+        let patch: Value =
+            json!({"metadata": {"resourceVersion": self.1.resource_version()}, "data": {RECOVERY_KEY: key}});
+        self.0
+            .patch(&self.1.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+            .await
     }
 
     fn location(&self, wished: &BackupTarget) -> Result<Location> {
@@ -68,15 +85,12 @@ impl fmt::Display for Given {
 
 impl KeyKeeper for Given {
     fn read(&self) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.value(RECOVERY_KEY).filter(|key| !key.is_empty()))
+        Ok(self.recovery_key())
     }
 
     fn write(&self, text: &str) -> Result<(), Error> {
-        let patch = Patch::Merge(
-            json!({"metadata": {"resourceVersion": self.1.resource_version()}, "stringData": {RECOVERY_KEY: text}}),
-        );
-        let written = Handle::current().block_on(self.0.patch(&self.1.name_any(), &PatchParams::default(), &patch));
-        written
+        Handle::current()
+            .block_on(self.put_recovery_key(text.as_bytes()))
             .map(|_| ())
             .map_err(|error| Error::Failed(format!("cannot write {self}: {error}")))
     }
@@ -84,6 +98,11 @@ impl KeyKeeper for Given {
 
 pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
+}
+
+/// The entry with the recovery key, beside the entry of a target.
+fn recovery_entry(file: &str) -> String {
+    format!("{}.recovery-key", file.strip_suffix(".json").unwrap_or(file))
 }
 
 /// The targets that were opened before.
@@ -146,10 +165,39 @@ impl Kept {
     /// Removes a target's entry, and keeps its key.
     async fn retire(&self, file: &str) -> Result<()> {
         let Some(target) = self.known(file) else {
-            return self.set(json!({file: null})).await;
+            return self.set(json!({file: null, recovery_entry(file): null})).await;
         };
         let bytes = ByteString(serde_json::to_vec(&target.retired())?);
-        self.set(json!({file: null, target.retired_name(): bytes})).await
+        self.set(json!({file: null, recovery_entry(file): null, target.retired_name(): bytes}))
+            .await
+    }
+
+    pub(super) async fn keep_recovery_key(&self, wished: &BackupTarget, key: &[u8]) -> Result<()> {
+        let entry: String = recovery_entry(&format!("{}.json", wished.name_any()));
+        self.set(json!({entry: ByteString(key.to_vec())})).await
+    }
+
+    /// Gives a Secret that was replaced its recovery key back.
+    async fn complete(&self, mut given: Given, file: &str) -> Given {
+        if let Some(key) = self
+            .1
+            .get(&recovery_entry(file))
+            .filter(|_| given.recovery_key().is_none())
+        {
+            match given.put_recovery_key(&key.0).await {
+                Ok(secret) => given.1 = secret,
+                Err(error) => {
+                    // It may be immutable. The key is safe all the same.
+                    tracing::warn!(%error, "cannot put back {given}");
+                    given
+                        .1
+                        .data
+                        .get_or_insert_default()
+                        .insert(RECOVERY_KEY.to_owned(), key.clone());
+                }
+            }
+        }
+        given
     }
 
     /// Opens or creates the repository at a location that is new to its target.
@@ -164,7 +212,7 @@ impl Kept {
 
     /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
     /// the recovery key that its Secret has now.
-    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<(Target, Option<RecoveryKey>)> {
+    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<(Target, Option<Vec<u8>>)> {
         let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
         let given: Given = match self.0.get(secret).await {
             Err(kube::Error::Api(status)) if status.code == 404 => bail!(
@@ -177,7 +225,8 @@ impl Kept {
             read => Given(self.0.clone(), read?),
         };
         let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
-        let mut recovery: Option<Vec<u8>> = given.value(RECOVERY_KEY);
+        let given: Given = self.complete(given, &file).await;
+        let mut recovery: Option<Vec<u8>> = given.recovery_key();
         let known: Option<Target> = self.known(&file);
         let mut target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
             Some(mut known) => {
@@ -200,7 +249,9 @@ impl Kept {
                 }
                 self.retire(&file).await?;
                 // It may have been written just now.
-                recovery = Given(self.0.clone(), self.0.get(secret).await?).value(RECOVERY_KEY);
+                recovery = Given(self.0.clone(), self.0.get(secret).await?)
+                    .recovery_key()
+                    .or(recovery);
                 added.target
             }
         };
@@ -210,6 +261,6 @@ impl Kept {
             self.set(json!({file: bytes, target.retired_name(): null})).await?;
         }
         pod.files.save(&name, &target)?;
-        Ok((target, recovery.and_then(|file| RecoveryKey::parse(&file))))
+        Ok((target, recovery))
     }
 }

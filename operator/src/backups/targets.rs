@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use cairn_api::units::ByteSize;
-use cairn_backup::{Collected, Error, IDLE_MAX, Listed, RecoveryKey, Repository, SCRUB_DAYS, Target};
+use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Listed, RecoveryKey, Repository, SCRUB_DAYS, Target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -15,10 +15,11 @@ use tokio::time::Instant;
 
 use super::pod::{MANAGER, Pod, TIMEOUT, blocking};
 use super::secrets::{self, Kept, LOOK_TIMEOUT};
+use super::subjects::Subjects;
 use super::worker::{Job, Worker};
 use crate::conditions::{Finding, State};
 use crate::context::write_status;
-use crate::crds::{BackupTarget, BackupTargetStatus};
+use crate::crds::{BackupTarget, BackupTargetStatus, OrphanedBackups};
 
 /// How long a listing counts: stores charge for them.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
@@ -28,9 +29,12 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(super) struct Open {
     pub(super) target: Target,
     pub(super) backups: Vec<Listed>,
+    pub(super) subjects: Arc<Subjects>,
     pub(super) listed: Instant,
+    /// Whether a job has ended since.
+    is_outdated: bool,
     /// The recovery key that was in its Secret then, and whether that opens it.
-    recovery: Option<String>,
+    recovery: Option<Vec<u8>>,
     is_recoverable: bool,
 }
 
@@ -52,16 +56,25 @@ impl Targets {
     }
 
     pub(super) fn outdate(&mut self, name: &str) {
-        self.0.remove(name);
+        if let Some(open) = self.0.get_mut(name) {
+            open.is_outdated = true;
+        }
     }
 
     pub(super) async fn look(&mut self, pod: &Pod, all: &[BackupTarget], worker: &mut Worker) -> Result<()> {
         let (kept, mut before) = (Kept::read(pod, all).await?, std::mem::take(&mut self.0));
         for wished in all {
             let mut status: BackupTargetStatus = wished.status.clone().unwrap_or_default();
+            let begun: Instant = Instant::now();
             let finding: Finding = match open(pod, &kept, wished, before.remove(&wished.name_any())).await {
                 Ok(open) => {
                     status.backups = open.backups.len().try_into()?;
+                    if open.listed >= begun {
+                        match orphaned(pod, &open).await {
+                            Ok(found) => status.orphaned = found,
+                            Err(error) => tracing::warn!(%error, "the list of orphaned backups is out of date"),
+                        }
+                    }
                     maintain(pod, wished, &open.target, &mut status, worker, &self.1);
                     judge(wished, self.0.entry(wished.name_any()).or_insert(open), worker)
                 }
@@ -84,27 +97,46 @@ impl Targets {
 }
 
 async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open>) -> Result<Open> {
-    let (target, key): (Target, Option<RecoveryKey>) = kept.open(pod, wished).await?;
-    let recovery: Option<String> = key.as_ref().map(RecoveryKey::to_text);
+    let (target, recovery): (Target, Option<Vec<u8>>) = kept.open(pod, wished).await?;
+    let known: Arc<Subjects> = before
+        .as_ref()
+        .map(|before| Arc::clone(&before.subjects))
+        .unwrap_or_default();
     if let Some(before) = before.filter(|before| {
         before.target.location == target.location
-            && before.target.allows_local_sleep == target.allows_local_sleep
             && before.recovery == recovery
+            && !before.is_outdated
             && before.listed.elapsed() < LISTING_AGE_MAX
     }) {
         return Ok(before);
     }
-    blocking(|runtime| {
+    let open: Open = blocking(move |runtime| {
         let repository: Repository = target.open(runtime, LOOK_TIMEOUT)?;
+        let backups: Vec<Listed> = repository.list(None)?;
+        let key: Option<RecoveryKey> = recovery.as_deref().and_then(RecoveryKey::parse);
         Ok(Open {
-            backups: repository.list(None)?,
+            subjects: known.renewed(&repository, &backups)?.into(),
+            backups,
             is_recoverable: key.map_or(Ok(false), |key| repository.is_opened_by(&key))?,
             recovery,
             target,
             listed: Instant::now(),
+            is_outdated: false,
         })
     })
-    .await
+    .await?;
+    if let Some(key) = open.recovery.as_ref().filter(|_| open.is_recoverable) {
+        kept.keep_recovery_key(wished, key).await?;
+    }
+    Ok(open)
+}
+
+async fn orphaned(pod: &Pod, open: &Open) -> Result<Vec<OrphanedBackups>> {
+    if open.backups.is_empty() {
+        return Ok(Vec::new());
+    }
+    let cluster: Cluster = pod.cluster().await?;
+    open.subjects.orphaned(&pod.client, cluster.id(), &open.backups).await
 }
 
 fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
@@ -281,7 +313,9 @@ mod tests {
             let open = Open {
                 target: serde_json::from_value(target.clone()).unwrap(),
                 backups: Vec::new(),
+                subjects: Arc::default(),
                 listed: Instant::now(),
+                is_outdated: false,
                 recovery: None,
                 is_recoverable,
             };

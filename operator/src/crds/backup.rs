@@ -92,11 +92,27 @@ pub(crate) struct BackupTargetStatus {
     /// The number of backups of woken volumes that the last garbage collection kept. See spec.keepWokenDays.
     #[serde(default)]
     pub(crate) woken_backups: i64,
+    /// This cluster's scheduled backups whose namespace was deleted, for up to 200 volumes. No schedule shows or expires
+    /// them, even if the namespace was created again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) orphaned: Vec<OrphanedBackups>,
     /// Ready: the target is reachable, the Secret's recovery key opens it, and none of its backups is known to be
     /// corrupt. Accounted: no data is kept for missing backups.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,
+}
+
+/// The backups of one volume.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct OrphanedBackups {
+    /// NAMESPACE/NAME of the PVC that it had.
+    pub(crate) claim: String,
+    /// Its name in `cairn backup`.
+    pub(crate) volume: String,
+    /// The number of its backups.
+    pub(crate) backups: i64,
 }
 
 /// Scheduled backups of PVCs.
@@ -132,8 +148,8 @@ pub(crate) struct BackupScheduleSpec {
     /// A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected.
     #[serde(default)]
     pub(crate) claims: LabelSelector,
-    /// Back up the selected PVCs, at most 64, as a crash-consistent group. A database with its log on another volume
-    /// needs this.
+    /// Back up all selected PVCs, at most 64, as one crash-consistent group. Otherwise the PVCs of each pod are a
+    /// group.
     #[serde(default)]
     pub(crate) together: bool,
     /// The retention policy for each PVC's backups. The newest backup and the newest verified one are always kept.
@@ -217,7 +233,7 @@ pub(crate) struct BackupScheduleStatus {
 pub(crate) struct BackupSpec {
     /// The backup's name in `cairn backup`, and its snapshotHandle in a VolumeSnapshotContent.
     pub(crate) handle: String,
-    /// The PVC that was backed up, while it exists.
+    /// The PVC that was backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) claim: Option<String>,
     /// That PVC's volume mode.

@@ -32,7 +32,7 @@ use serde_json::Value;
 
 pub(crate) use backup::{
     Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, BackupTarget, BackupTargetStatus, Frequency,
-    TargetIdentity,
+    OrphanedBackups, TargetIdentity,
 };
 pub(crate) use branch::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus, VolumeGrant};
 pub(crate) use cluster::StorageClusterSpec;

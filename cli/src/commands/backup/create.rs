@@ -43,6 +43,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         locked_until_unix_s: args.lock.map(|time| now_unix_s() + time.as_secs()),
         bytes_per_s: args.rate.map(|rate| rate.0),
         keeps_existing: args.keep_existing,
+        replaces_one: false,
     };
     let bar = ByteBar::start(0, "making a snapshot");
     let cluster: Cluster = job.cluster()?;

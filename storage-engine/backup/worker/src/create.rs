@@ -43,6 +43,8 @@ pub struct Order {
     pub bytes_per_s: Option<u64>,
     /// Whether it is a success that all of them are there already.
     pub keeps_existing: bool,
+    /// Whether the caller deletes an older backup of each volume afterwards. Then no quota refuses them.
+    pub replaces_one: bool,
 }
 
 impl Order {
@@ -245,7 +247,9 @@ impl Cluster {
                 is_begun = true;
                 continue;
             }
-            self.admit_backup(repository, volume, &order.name)?;
+            if !order.replaces_one {
+                self.admit_backup(repository, volume, &order.name)?;
+            }
             lacking.push(volume.clone());
             is_begun |= repository.unfinished(volume)?.iter().any(|id| id.name == order.name);
             there.extend(

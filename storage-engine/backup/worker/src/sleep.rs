@@ -145,6 +145,7 @@ impl Cluster {
             locked_until_unix_s: None,
             bytes_per_s: None,
             keeps_existing: true,
+            replaces_one: false,
         };
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
         if !manifest.lost.is_empty() {

@@ -1,0 +1,313 @@
+//! Derives from the existing backups which ones a schedule has to create, verify and expire.
+//!
+//! A backup's name has its schedule, cluster and namespace ([`BackupOwner`]), so no schedule shows or expires another's backups.
+//!
+//! It also has the time for which the backup was due, and the members of a group share the name. If only some of them have it and their
+//! instant cannot be completed, all are backed up again under a later time, which then is the one that each needs.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_backup::{BackupId, Listed};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use super::pod::time;
+use super::subjects::Subjects;
+use crate::backup_owner::{BackupOwner, ScheduledName};
+use crate::claims::Claim;
+use crate::crds::{BackupSchedule, Frequency};
+use crate::groups;
+use crate::schedule::{Calendar, ScheduledSnapshot};
+
+const DAY_S: u64 = 86_400;
+/// Backups of a week are not exactly a week apart.
+const SLACK_S: u64 = 1800;
+
+pub(super) struct Plan {
+    pub(super) schedule: BackupSchedule,
+    pub(super) calendar: Calendar,
+    /// Without those that sleep.
+    pub(super) claims: Vec<Claim>,
+    sleepers: Vec<Claim>,
+    /// Those that are awake, by their pods.
+    groups: Vec<Vec<Claim>>,
+    /// The names of those that wait for a confirmation ([`Subjects::is_suspect`]).
+    pub(super) suspects: Vec<String>,
+    pub(super) subjects: Arc<Subjects>,
+    pub(super) is_all_asleep: bool,
+    /// The last time that it was time.
+    pub(super) due: Timestamp,
+    now: Timestamp,
+    owner: BackupOwner,
+}
+
+impl Plan {
+    pub(super) fn new(
+        schedule: &BackupSchedule,
+        calendar: Calendar,
+        mut claims: Vec<Claim>,
+        (owner, subjects): (BackupOwner, Arc<Subjects>),
+        now: Timestamp,
+    ) -> Self {
+        let namespace: String = schedule.namespace().unwrap_or_default();
+        let suspects = claims.extract_if(.., |claim| subjects.is_suspect(&namespace, claim));
+        let suspects: Vec<String> = suspects.map(|claim| claim.name).collect();
+        let made: Timestamp = schedule.creation_timestamp().map_or(now, |time| time.0);
+        // A group needs a new instant for all when a member joins, falls asleep or wakes.
+        let joined = claims
+            .iter()
+            .filter(|_| schedule.spec.together)
+            .map(|claim| claim.since);
+        let times = joined.chain(calendar.due(made, now)).chain([made]);
+        Self {
+            due: times
+                .filter(|time| !Calendar::is_ahead(*time, now))
+                .max()
+                .unwrap_or(now),
+            now,
+            owner,
+            suspects,
+            sleepers: claims.iter().filter(|claim| claim.is_asleep).cloned().collect(),
+            subjects,
+            groups: (claims.iter().filter(|claim| !claim.is_asleep))
+                .map(|claim| vec![claim.clone()])
+                .collect(),
+            schedule: schedule.clone(),
+            calendar,
+            is_all_asleep: !claims.is_empty() && claims.iter().all(|claim| claim.is_asleep),
+            claims: claims.into_iter().filter(|claim| !claim.is_asleep).collect(),
+        }
+    }
+
+    /// The volumes with which a claim was last backed up.
+    fn last_group(&self, all: &[Listed], claim: &Claim) -> Option<&[String]> {
+        Some(&self.subjects.of(&self.of(all, &claim.volume).pop()?.id)?.together)
+    }
+
+    /// Joins the claims of each pod.
+    pub(super) fn group(&mut self, pods: &[Pod], all: &[Listed]) {
+        let last_group = |claim: &Claim| {
+            let together: &[String] = self.last_group(all, claim)?;
+            let members = self.claims.iter().filter(|other| together.contains(&other.volume));
+            Some(members.map(|other| other.name.as_str()).collect())
+        };
+        let earlier: Vec<Vec<&str>> = self.claims.iter().filter_map(last_group).collect();
+        let found: Vec<Vec<&Claim>> = groups::split(pods, &earlier, &self.claims, |claim| &claim.name);
+        self.groups = found
+            .into_iter()
+            .map(|group| group.into_iter().cloned().collect())
+            .collect();
+    }
+
+    /// The claims that are backed up at one instant.
+    pub(super) fn groups(&self) -> Vec<&[Claim]> {
+        match self.schedule.spec.together {
+            true => vec![&self.claims],
+            false => self.groups.iter().map(Vec::as_slice).collect(),
+        }
+    }
+
+    /// That of the backups for this time.
+    pub(super) fn name(&self, unix_s: u64) -> String {
+        self.owner.backup_name(&self.schedule.name_any(), unix_s)
+    }
+
+    /// The time for which each of a group needs a backup. A member that falls asleep gets a newer backup, so the others need one without it.
+    pub(super) fn instant(&self, all: &[Listed], group: &[Claim]) -> u64 {
+        let backups = group.iter().flat_map(|claim| self.of(all, &claim.volume));
+        let times = backups.filter_map(|backup| Some(ScheduledName::parse(&backup.id.name)?.due_unix_s));
+        let earlier = group.iter().filter_map(|claim| self.last_group(all, claim)).flatten();
+        let departed = earlier.filter_map(|volume| self.sleepers.iter().find(|claim| claim.volume == *volume));
+        times
+            .chain(departed.map(|claim| claim.since.as_second().cast_unsigned()))
+            .filter(|unix_s| !Calendar::is_ahead(time(*unix_s).0, self.now))
+            .fold(self.due.as_second().cast_unsigned(), u64::max)
+    }
+
+    /// The time for a group that cannot complete this one.
+    pub(super) fn instant_after(&self, unix_s: u64) -> u64 {
+        self.now.as_second().cast_unsigned().max(unix_s + 1)
+    }
+
+    pub(super) fn own<'a>(&self, all: &'a [Listed]) -> Vec<&'a Listed> {
+        let (schedule, namespace): (String, String) =
+            (self.schedule.name_any(), self.schedule.namespace().unwrap_or_default());
+        let is_proved = |id: &BackupId| {
+            ScheduledName::parse(&id.name).is_some_and(|name| !name.is_weak())
+                || self
+                    .subjects
+                    .of(id)
+                    .is_some_and(|subject| subject.namespace == namespace)
+        };
+        all.iter()
+            .filter(|backup| self.owner.schedule_of(&backup.id.name) == Some(&schedule) && is_proved(&backup.id))
+            .collect()
+    }
+
+    /// A volume's, the oldest first.
+    fn of<'a>(&self, all: &'a [Listed], volume: &str) -> Vec<&'a Listed> {
+        let rest: &[Listed] = &all[all.partition_point(|backup| backup.id.volume.as_str() < volume)..];
+        self.own(&rest[..rest.partition_point(|backup| backup.id.volume == volume)])
+    }
+
+    pub(super) fn newest<'a>(&self, all: &'a [Listed], volume: &str, must_be_verified: bool) -> Option<&'a BackupId> {
+        let is_good = |backup: &&Listed| backup.is_good() && (!must_be_verified || backup.verified_unix_s.is_some());
+        let is_past = |backup: &&Listed| !Calendar::is_ahead(time(backup.id.created_unix_s).0, self.now);
+        self.of(all, volume)
+            .into_iter()
+            .filter(is_past)
+            .rfind(is_good)
+            .map(|backup| &backup.id)
+    }
+
+    /// The claims without the backup that is due.
+    pub(super) fn lacking(&self, all: &[Listed]) -> Vec<&Claim> {
+        self.groups()
+            .into_iter()
+            .flat_map(|group| self.lacking_in(all, group))
+            .collect()
+    }
+
+    /// The same of one group.
+    pub(super) fn lacking_in<'a>(&self, all: &[Listed], group: &'a [Claim]) -> Vec<&'a Claim> {
+        let time: String = cairn_backup::name_at(self.instant(all, group));
+        let lacks = |claim: &&Claim| {
+            self.of(all, &claim.volume)
+                .iter()
+                .all(|backup| !backup.id.name.ends_with(&time))
+        };
+        group.iter().filter(lacks).collect()
+    }
+
+    /// Whether each of a group loses a backup once it has a new and verified one.
+    pub(super) fn replaces(&self, all: &[Listed], group: &[Claim]) -> bool {
+        let now_s: u64 = self.now.as_second().cast_unsigned();
+        let with_next = |claim: &Claim| {
+            let own: Vec<&Listed> = self.of(all, &claim.volume);
+            let next: Option<Listed> = own.last().map(|last| Listed {
+                id: BackupId {
+                    sequence: u64::MAX,
+                    created_unix_s: now_s,
+                    name: self.name(now_s),
+                    ..last.id.clone()
+                },
+                verified_unix_s: Some(now_s),
+                is_damaged: false,
+                lost_bytes: 0,
+            });
+            own.into_iter().cloned().chain(next)
+        };
+        let mut after: Vec<Listed> = group.iter().flat_map(with_next).collect();
+        after.sort_by(|one, other| one.id.cmp(&other.id));
+        let lock_s: u64 = u64::from(self.schedule.spec.lock_days) * DAY_S;
+        let mut gone: Vec<&BackupId> = self.expired(&after);
+        gone.retain(|id| id.created_unix_s.saturating_add(lock_s) <= now_s);
+        group
+            .iter()
+            .all(|claim| gone.iter().any(|id| id.volume == claim.volume))
+    }
+
+    /// The claims whose last backup is damaged or lacks blocks, with that backup.
+    pub(super) fn flawed<'a>(&self, all: &'a [Listed]) -> Vec<(&Claim, &'a Listed)> {
+        let lasts = (self.claims.iter()).filter_map(|claim| Some((claim, self.of(all, &claim.volume).pop()?)));
+        lasts.filter(|(_, backup)| !backup.is_good()).collect()
+    }
+
+    /// The backups that are to be restored for a proof.
+    pub(super) fn unproved<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
+        let days: u64 = match self.schedule.spec.verify.restore {
+            Frequency::Always => 0,
+            Frequency::Daily => 1,
+            Frequency::Weekly => 7,
+            Frequency::Monthly => 30,
+            Frequency::Never => return Vec::new(),
+        };
+        let is_due = |newest: &&BackupId| {
+            let proved: Option<&BackupId> = self.newest(all, &newest.volume, true);
+            proved.is_none_or(|proved| {
+                proved != *newest && proved.created_unix_s.abs_diff(newest.created_unix_s) + SLACK_S >= days * DAY_S
+            })
+        };
+        self.claims
+            .iter()
+            .filter_map(|claim| self.newest(all, &claim.volume, false))
+            .filter(is_due)
+            .collect()
+    }
+
+    /// Those that nothing asks to keep. Of a group, nothing goes before the next instant is whole.
+    ///
+    /// A note of damage may be wrong, so it never shortens a backup's term. Neither such a backup nor one that lacks
+    /// blocks takes the place of a good one.
+    pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
+        let mut expired: Vec<&BackupId> = Vec::new();
+        for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
+            let mut unneeded: BTreeSet<String> = self.beyond_keep(backups, false);
+            // That a backup lacks blocks is certain, and it may be so every night for months.
+            let incomplete = backups.iter().filter(|backup| backup.lost_bytes > 0);
+            unneeded.extend(incomplete.map(|backup| backup.id.name.clone()));
+            let names: BTreeSet<String> = &self.beyond_keep(backups, true) & &unneeded;
+            let spared: [Option<&BackupId>; 2] =
+                [false, true].map(|verified| self.newest(all, &backups[0].id.volume, verified));
+            expired.extend(
+                backups
+                    .iter()
+                    .map(|backup| &backup.id)
+                    .filter(|id| names.contains(&id.name) && !spared.contains(&Some(id))),
+            );
+        }
+        let is_one_group: bool = self.schedule.spec.together;
+        for group in self
+            .groups()
+            .into_iter()
+            .filter(|group| is_one_group || group.len() > 1)
+        {
+            let is_whole: bool = self.lacking_in(all, group).is_empty();
+            let kept: BTreeSet<&String> = self.kept_instants(all, group, &expired.iter().copied().collect());
+            let is_member = |id: &BackupId| is_one_group || group.iter().any(|claim| claim.volume == id.volume);
+            expired.retain(|id| !is_member(id) || is_whole && !kept.contains(&id.name));
+        }
+        expired
+    }
+
+    /// The names of a group's backups that stay for all members: those that any member keeps, and the last that all have undamaged.
+    fn kept_instants<'a>(
+        &self,
+        all: &'a [Listed],
+        group: &[Claim],
+        expired: &BTreeSet<&BackupId>,
+    ) -> BTreeSet<&'a String> {
+        let members: Vec<Vec<&Listed>> = group.iter().map(|claim| self.of(all, &claim.volume)).collect();
+        let is_intact = |one: &&&Listed| {
+            members
+                .iter()
+                .all(|own| own.iter().any(|other| other.id.name == one.id.name && other.is_good()))
+        };
+        let last_intact: Option<&&Listed> = members.first().and_then(|own| own.iter().rfind(is_intact));
+        let kept = members.iter().flatten().filter(|backup| !expired.contains(&backup.id));
+        kept.chain(last_intact).map(|backup| &backup.id.name).collect()
+    }
+
+    /// The names of those backups of one volume that `keep` does not ask for.
+    fn beyond_keep(&self, backups: &[&Listed], counts_damaged: bool) -> BTreeSet<String> {
+        let dated = |backup: &&Listed| ScheduledSnapshot {
+            name: backup.id.name.clone(),
+            claim: String::new(),
+            instant: None,
+            at: time(backup.id.created_unix_s).0,
+            is_good: counts_damaged || backup.is_good(),
+            is_cut: true,
+            problem: None,
+        };
+        let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
+        let gone: Vec<&ScheduledSnapshot> =
+            self.calendar
+                .expired(dates.iter().collect(), &self.schedule.spec.keep, self.now);
+        gone.into_iter().map(|gone| gone.name.clone()).collect()
+    }
+}
