@@ -1751,6 +1751,12 @@ pub struct RemoveNodeReply {
     /// Volumes that have no quorum without the node.
     #[prost(message, repeated, tag = "2")]
     pub lost_volumes: ::prost::alloc::vec::Vec<Finding>,
+    /// How many of its replicas another node can take. Engines of 0.1.0 do not say.
+    #[prost(uint32, optional, tag = "3")]
+    pub rebuilt: ::core::option::Option<u32>,
+    /// Its replicas that no other node can take yet, apart from those of lost_volumes.
+    #[prost(message, repeated, tag = "4")]
+    pub waiting: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
