@@ -1,19 +1,18 @@
-//! Each page in Chromium, on a desk and on a phone, while a cluster is used and fails. With `CAIRN_SCREENSHOTS` set to a folder, each is kept there.
+//! Each page in Chromium, on a desk and on a phone, while a cluster is used and fails.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::Child;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::browser::Browser;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::load::Load;
-use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, s3, stalls, wait};
-use serde_json::{Value, json};
+use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, s3, stalls, wait};
+use serde_json::Value;
 
-use crate::scene::{TIMEOUT, create_claimed, load, named_file};
+use crate::scene::{TIMEOUT, create_claimed, load};
+use crate::visitor::{Server, Visitor};
 
 const SCRIPT: &str = "<script>document.title='run'</script>";
 /// The second line of the latency chart, if it has a point.
@@ -21,79 +20,7 @@ const P99_LINE: &str = ".charts > :last-child polyline.second[points*=',']";
 const TAB: char = '\u{e004}';
 const ENTER: char = '\u{e007}';
 
-/// `cairn dashboard`, for as long as this lives.
-struct Server(Child);
-
-impl Server {
-    /// With the port and the path that it prints.
-    fn start(cluster: &Cluster, flags: &[&str]) -> Result<(Self, Value)> {
-        let mut server = Self(cluster.cairn().args(["dashboard", "-o", "json"]).args(flags).start()?);
-        let mut line: String = String::new();
-        BufReader::new(server.0.stdout.as_mut().context("no output")?).read_line(&mut line)?;
-        Ok((server, serde_json::from_str(&line).context("the dashboard has ended")?))
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-struct Visitor {
-    browser: Browser,
-    axe: String,
-}
-
 impl Visitor {
-    /// Holds the page to all that every page owes.
-    fn inspect(&self, name: &str) -> Result<()> {
-        let browser: &Browser = &self.browser;
-        browser.run(&self.axe)?;
-        for (screen, width, is_dark) in [("phone", 360, true), ("desk", 1200, false)] {
-            browser.set_screen(width, 800, is_dark)?;
-            let found: Value = browser.run(
-                "return axe.run({preload: false}).then(found => ({
-                    barriers: found.violations.flatMap(rule => rule.nodes.map(node => rule.id + ' ' + node.html)),
-                    width: document.documentElement.scrollWidth,
-                    foreign: performance.getEntriesByType('resource').map(it => it.name).filter(url => !url.startsWith(location.origin)),
-                    scripts: document.scripts.length,
-                }))",
-            )?;
-            if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS") {
-                browser.screenshot(&PathBuf::from(dir).join(format!("{name}-{screen}.png")))?;
-            }
-            ensure!(
-                found == json!({"barriers": [], "width": width, "foreign": [], "scripts": 1}),
-                "{name} on a {screen}: {found}"
-            );
-        }
-        // Forms that are refused say so by their status.
-        let complaints: Vec<String> = browser
-            .console()?
-            .into_iter()
-            .filter(|line| !line.contains("status of 422"))
-            .collect();
-        ensure!(complaints.is_empty(), "{name}: {complaints:?}");
-        Ok(())
-    }
-
-    /// Clicks these, waits for a text, and inspects that page.
-    fn visit(&self, clicks: &[&str], text: &str, name: &str) -> Result<()> {
-        clicks.iter().try_for_each(|click| self.browser.click(click))?;
-        self.browser.sees(text).and_then(|()| self.inspect(name))
-    }
-
-    /// Waits until a CSS selector matches.
-    fn sees_element(&self, selector: &str) -> Result<()> {
-        wait::until(selector, TIMEOUT, || {
-            let script: String = format!("return document.querySelector({}) !== null", json!(selector));
-            ensure!(self.browser.run(&script)? == true, "the page has none");
-            Ok(())
-        })
-    }
-
     fn see_backups(&self, cluster: &Cluster) -> Result<()> {
         let backup = |words: &str| {
             s3::as_user(cluster.cairn(), cluster.dir())
@@ -188,7 +115,7 @@ impl Visitor {
             .fill("new", SCRIPT)
             .and_then(|()| browser.fill("size", "16MiB"))?;
         browser.sees("</script>' --size 16MiB --replicas 3")?;
-        self.visit(&["Create a volume"], "error: ", "refused")?;
+        self.visit(&["Create a volume"], "Not done", "refused")?;
         browser.run("document.querySelector('[name=new]').value = 'scratch'")?;
         self.visit(&["Create a volume"], "Done", "done")?;
         ensure!(cluster.volume("scratch")?["size_bytes"] == 16 << 20);
@@ -196,7 +123,7 @@ impl Visitor {
             .iter()
             .try_for_each(|click| browser.click(click))?;
         browser.fill("confirm", "scr")?;
-        self.visit(&["Delete the volume"], "Nothing was done", "delete")?;
+        self.visit(&["Delete the volume"], "Type scratch to confirm.", "delete")?;
         cluster.volume("scratch")?;
         browser
             .fill("confirm", "scratch")
@@ -308,18 +235,11 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
 fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         let loads: Vec<Load> = furnish(cluster)?;
-        let (server, link): (Server, Value) = Server::start(cluster, &[])?;
-        let visitor = Visitor {
-            browser: Browser::start(cluster.dir())?,
-            axe: fs::read_to_string(named_file("CAIRN_AXE")?)?,
-        };
-        let (port, path): (u16, &str) = (
-            serde_json::from_value(link["port"].clone())?,
-            link["path"].as_str().context("no path")?,
-        );
-        visitor.browser.open(&format!("http://127.0.0.1:{port}{path}"))?;
+        let server: Server = Server::start(cluster.cairn().arg("dashboard"))?;
+        let visitor: Visitor = Visitor::start(cluster)?;
+        visitor.enter(&server)?;
         ensure!(
-            metrics::get(([127, 0, 0, 1], port).into(), path)?.0 == 403,
+            metrics::get(([127, 0, 0, 1], server.port).into(), &server.path)?.0 == 403,
             "the link works twice"
         );
         visitor.look_around()?;
@@ -340,36 +260,5 @@ fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
             );
             Ok(())
         })
-    })
-}
-
-#[test]
-fn one_that_may_only_look_runs_nothing() -> Result<()> {
-    with_fresh(&ClusterOptions::default(), |cluster| {
-        cluster.create_volume("v", 1 << 20)?;
-        let port: String = ports::free()?.to_string();
-        let _server = Server::start(cluster, &["--read-only", "--no-sign-in", "--port", &port])?;
-        let curl = || {
-            cairn_tests::Tool::new("curl").args([
-                "--silent",
-                "--noproxy",
-                "*",
-                "--header",
-                &format!("Origin: http://127.0.0.1:{port}"),
-            ])
-        };
-        let page: String = curl()
-            .args([
-                "--data",
-                "action=delete&volume=v&confirm=v",
-                &format!("http://127.0.0.1:{port}/do"),
-            ])
-            .ok()?
-            .stdout;
-        ensure!(
-            page.contains("is read-only") && page.contains("kubectl cairn volume delete v "),
-            "{page}"
-        );
-        cluster.volume("v").map(drop)
     })
 }

@@ -6,7 +6,10 @@
 mod alerts;
 mod commands;
 mod dashboard;
+mod forms;
 mod grafana;
 mod label;
+mod roles;
 mod scene;
 mod vault;
+mod visitor;
