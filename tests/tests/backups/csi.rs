@@ -96,33 +96,61 @@ fn backup_request() -> csi::CreateSnapshotRequest {
     }
 }
 
+/// Asks for that backup until it is ready or fails.
+fn outcome(runtime: &Runtime, client: &ControllerClient<Channel>) -> Result<Code> {
+    wait::until("the backup ends", TIMEOUT, || {
+        match runtime.block_on(client.clone().create_snapshot(backup_request())) {
+            Ok(reply) => reply
+                .into_inner()
+                .snapshot
+                .filter(|made| made.ready_to_use)
+                .map(|_| Code::Ok)
+                .context("it runs"),
+            Err(status) => Ok(status.code()),
+        }
+    })
+}
+
 #[test]
 fn a_retry_never_backs_up_a_later_instant() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         noisy(cluster, "secret", MIB)?;
-        let (_controller, runtime, client) = connect(cluster)?;
-        let outcome = || {
-            wait::until("the backup ends", TIMEOUT, || {
-                match runtime.block_on(client.clone().create_snapshot(backup_request())) {
-                    Ok(reply) => reply
-                        .into_inner()
-                        .snapshot
-                        .filter(|made| made.ready_to_use)
-                        .map(|_| Code::Ok)
-                        .context("it runs"),
-                    Err(status) => Ok(status.code()),
-                }
-            })
-        };
+        let (controller, runtime, client) = connect(cluster)?;
         let obstacle: PathBuf = cluster.dir().join("nas/packs");
         fs::remove_dir_all(&obstacle)?;
         fs::write(&obstacle, "")?;
-        ensure!(outcome()? != Code::Ok);
+        ensure!(outcome(&runtime, &client)? != Code::Ok);
         fs::remove_file(obstacle)?;
         // This deletes the target's snapshots.
         json(cluster, "target remove nas")?;
         json(cluster, "target add nas dir nas --recovery-key-file key")?;
-        ensure!(outcome()? == Code::InvalidArgument && listed(cluster, "nas")?.is_empty());
+        ensure!(outcome(&runtime, &client)? == Code::InvalidArgument);
+        drop(controller);
+        let (_controller, runtime, channel) = start(cluster)?;
+        let after_restart: Code = outcome(&runtime, &ControllerClient::new(channel))?;
+        ensure!(after_restart == Code::InvalidArgument && listed(cluster, "nas")?.is_empty());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_volume_shows_a_target_that_cannot_be_opened_and_no_namespace_gets_anothers_backup() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "secret", MIB)?;
+        let (_controller, runtime, mut client) = connect(cluster)?;
+        let has_failed =
+            || -> Result<bool> { Ok(format!("{:?}", cluster.volume("secret")?).contains("cairn.storage/failed-")) };
+        let [here, away] = ["nas", "away"].map(|name| cluster.dir().join(name));
+        fs::rename(&here, &away)?;
+        ensure!(outcome(&runtime, &client)? != Code::Ok && has_failed()?);
+        fs::rename(away, here)?;
+        ensure!(outcome(&runtime, &client)? == Code::Ok && !has_failed()?);
+        let request = volume_of_backup("theirs", &format!("{HANDLE}?same-volume-mode&namespace=shop"));
+        let refusal = runtime.block_on(client.create_volume(request)).unwrap_err();
+        ensure!(
+            refusal.message().contains("namespace shop has no such backup"),
+            "{refusal}"
+        );
         Ok(())
     })
 }

@@ -37,14 +37,18 @@ impl Backups {
             bytes_per_s: class.bytes_per_s,
             ..Order::default()
         };
-        let members: Vec<Member> = self.prepare(&paths, &order).await?;
+        let own: Self = Self {
+            sources: order.volumes.keys().cloned().collect(),
+            ..self.clone()
+        };
+        let members: Vec<Member> = own.prepare(&paths, &order).await?;
         let left: Vec<(BackupPath, api::Snapshot)> = paths
             .iter()
             .zip(&members)
             .filter_map(|(path, member)| Some((path.clone(), member.snapshot()?)))
             .collect();
         let is_committed: bool = left.is_empty();
-        let job = self.job(&paths[0], move |cluster, repository, _| {
+        let job = own.job(&paths[0], move |cluster, repository, _| {
             left.iter()
                 .try_for_each(|(path, snapshot)| copy(cluster, repository, &order, path, snapshot))
         });

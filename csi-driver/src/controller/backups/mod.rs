@@ -126,6 +126,8 @@ pub(super) struct Backups {
     jobs: Arc<Jobs>,
     pending_snapshots: Arc<Mutex<PendingSnapshots>>,
     restorer: SyncSender<()>,
+    /// The volumes that this call backs up. They show it if the target cannot be opened.
+    sources: Vec<String>,
 }
 
 impl Backups {
@@ -140,6 +142,7 @@ impl Backups {
             targets: Targets(targets),
             engines: engines.for_worker(TIMEOUT),
             jobs: Arc::default(),
+            sources: Vec::new(),
             pending_snapshots: Arc::default(),
         }
     }
@@ -154,9 +157,11 @@ impl Backups {
                 ))
             })?;
             let run = || {
+                let cluster: Cluster = Cluster::connect(&own.engines, &runtime)?;
+                let opened: Result<Repository, Error> = target.open(&runtime, TIMEOUT);
                 work(
-                    &Cluster::connect(&own.engines, &runtime)?,
-                    &target.open(&runtime, TIMEOUT)?,
+                    &cluster,
+                    &opened.inspect_err(|_| cluster.report_unopened(&target, &own.sources))?,
                     &path,
                 )
             };

@@ -110,7 +110,8 @@ const fn first_id(volume: &api::Volume) -> u64 {
 /// What a backup notes of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-    let transient: [&str; 8] = [
+    let transient: [&str; 9] = [
+        failures::CUT,
         ORIGIN_CONFIRMED,
         SCRUBBED,
         failures::LABELS,
@@ -312,21 +313,23 @@ impl Cluster {
     }
 
     /// Finds or makes the snapshots for those of an order's backups that are not `done`. For a caller that never uses a name twice, and
-    /// has to answer before the copy.
+    /// has to answer before the copy. A label outlasts that caller and the snapshots, so that no retry takes a later instant than it told.
     pub fn cut_for(&self, repository: &Repository, order: &Order, done: &[BackupId]) -> Result<Vec<api::Snapshot>> {
         let mut lacking: Vec<String> = order.volumes.keys().cloned().collect();
         lacking.retain(|volume| done.iter().all(|id| id.volume != *volume));
         let name: String = name_for(repository, &order.name);
+        let label: String = failures::cut_label(&name);
         let cut = || {
-            let mut there: Vec<api::Snapshot> = Vec::new();
+            let (mut there, mut is_begun): (Vec<api::Snapshot>, bool) = (Vec::new(), !done.is_empty());
             for volume in &lacking {
-                let all: Vec<api::Snapshot> = self.snapshots(repository, &self.source(volume)?.name)?;
+                is_begun |= self.source(volume)?.labels.contains_key(&label);
+                let all: Vec<api::Snapshot> = self.snapshots(repository, volume)?;
                 there.extend(all.into_iter().find(|snapshot| snapshot.name == name));
             }
             if there.len() == lacking.len() && order.is_one_instant(&there) {
                 return Ok(there);
             }
-            if !there.is_empty() || !done.is_empty() {
+            if !there.is_empty() || is_begun {
                 return Err(Error::Invalid(format!(
                     "backup '{}' was begun, and not all of its volumes have a snapshot of that instant: take another one",
                     order.name
@@ -338,7 +341,10 @@ impl Cluster {
             }
             self.cut(&lacking, &name, api::Freeze::Unspecified)
         };
-        cut().inspect_err(|error| self.report_unprepared(repository, &lacking, error))
+        let snapshots: Vec<api::Snapshot> =
+            cut().inspect_err(|error| self.report_unprepared(repository, &lacking, error))?;
+        lacking.iter().for_each(|volume| self.report(volume, &label, &name));
+        Ok(snapshots)
     }
 
     /// Backs up a snapshot that was made for an order.

@@ -20,6 +20,13 @@ use crate::target::Target;
 /// Ends the value of a label for a backup that has failed before it had a snapshot.
 const UNOPENED: &str = "unopened";
 
+/// The start of the labels of backups whose instant was told before their commit. The value is the snapshot's name.
+pub(crate) const CUT: &str = "cairn.storage/cut-";
+
+pub(crate) fn cut_label(snapshot: &str) -> String {
+    format!("{CUT}{snapshot}")
+}
+
 /// What has become of a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage<'a> {
@@ -106,6 +113,10 @@ impl Cluster {
                 }
                 changes.insert(label.clone(), String::new());
             }
+        }
+        let cut: String = cut_label(&snapshot.name);
+        if matches!(stage, Stage::Committed(_)) && labels.contains_key(&cut) {
+            changes.insert(cut, String::new());
         }
         let due: String = due_label(repository.key());
         if stage != Stage::Begun && labels.contains_key(&due) {

@@ -10,6 +10,7 @@ use cairn_backup_core::{Error, Result};
 use cairn_client::reports::{BACKUP_DUE, FAILED_BACKUP, SCRUBBED};
 
 use crate::cluster::{Cluster, if_found};
+use crate::failures::CUT;
 use crate::leases;
 
 /// Its value is `VOLUME_ID INDEX CREATED_UNIX_S SNAPSHOT NAME SNAPSHOT_ID`. Earlier releases write and read the first five.
@@ -91,6 +92,7 @@ impl Cluster {
                     .strip_prefix(leases::LABELS)
                     .is_some_and(|rest| rest.split('-').next().is_some_and(is_whole_target))
                 || key.strip_prefix(SCRUBBED).is_some_and(is_whole_target)
+                || key.strip_prefix(CUT) == Some(prefix)
                 || (key.starts_with(FAILED_BACKUP) && value.starts_with(prefix))
         });
         labels.values_mut().for_each(String::clear);
