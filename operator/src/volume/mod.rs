@@ -9,7 +9,7 @@
 //! | [`notes`], [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
 //! | [`tenancy`] | gives a volume its PVC's namespace, class and labels, and marks the PVC while it sleeps |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
-//! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
+//! | [`spec`], [`iscsi`], [`version`] | apply a `Volume`'s spec |
 //! | [`status`] | computes a `Volume`'s status |
 
 pub(crate) mod bin;
@@ -21,6 +21,7 @@ pub(crate) mod rollout;
 mod spec;
 mod status;
 mod tenancy;
+mod version;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -160,6 +161,9 @@ async fn look_at(
     if !old.id.is_empty() && old.id != volume.volume_id.to_string() && !tenancy::has_slept_as(volume, &old.id) {
         // Its wishes were for an earlier volume of this name.
         return remove(context, &mirror).await;
+    }
+    if !version::admit(context, health_report, volume, &mirror).await? {
+        return Ok(());
     }
     let exported: Result<(), String> = iscsi::apply(
         context,

@@ -1,0 +1,121 @@
+//! Keeps a spec that a restore of etcd has brought back from undoing later changes.
+//!
+//! The volume records the newest version of its `Volume` before that is applied, and the catalogue is not restored with etcd. An older
+//! object loses its spec, so that it changes nothing, and later edits count again.
+
+use cairn_api::control as api;
+use kube::ResourceExt as _;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::{Value, json};
+
+use crate::conditions::{Finding, State};
+use crate::context::{Context, Error};
+use crate::crds::{Volume, VolumeSpec};
+use crate::health::HealthReport;
+
+/// Its value is a [`Version`], as JSON.
+const LABEL: &str = "cairn.storage/spec-version";
+
+/// When the object was created, and its generation.
+type Version = (i64, i64);
+
+#[derive(PartialEq, Debug)]
+enum Verdict {
+    Known,
+    New(Version),
+    Outdated,
+}
+
+fn judge(volume: &api::Volume, mirror: &Volume) -> Verdict {
+    let created: i64 = mirror.creation_timestamp().map_or(0, |time| time.0.as_second());
+    let own: Version = (created, mirror.metadata.generation.unwrap_or_default());
+    let is_empty: bool = mirror.spec == VolumeSpec::default();
+    match volume
+        .labels
+        .get(LABEL)
+        .and_then(|text| serde_json::from_str::<Version>(text).ok())
+    {
+        // Most volumes never have a spec.
+        None if is_empty && own.1 <= 1 => Verdict::Known,
+        Some(recorded) if own == recorded => Verdict::Known,
+        Some(recorded) if own < recorded && !is_empty => Verdict::Outdated,
+        _ => Verdict::New(own),
+    }
+}
+
+/// Whether the spec may be applied.
+pub(super) async fn admit(
+    context: &Context,
+    health_report: &HealthReport,
+    volume: &api::Volume,
+    mirror: &Volume,
+) -> Result<bool, Error> {
+    match judge(volume, mirror) {
+        Verdict::Known => Ok(true),
+        Verdict::New(version) => {
+            let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
+                name: volume.name.clone(),
+                labels: [(LABEL.to_owned(), json!(version).to_string())].into(),
+                ..Default::default()
+            };
+            let recorded = health_report
+                .engines(context)
+                .call_once("its labels were not changed", async |client| {
+                    client.update_volume(request.clone()).await
+                })
+                .await;
+            // The status must go on, and the next look tries again.
+            if let Err(error) = recorded {
+                tracing::debug!(volume = volume.name, %error, "the version of a spec is not recorded");
+            }
+            Ok(true)
+        }
+        Verdict::Outdated => {
+            let old: Value = json!(mirror.spec);
+            let fields = old.as_object().into_iter().flatten();
+            let removed: Value = fields.map(|(field, _)| (field.clone(), Value::Null)).collect();
+            // It fails if only the cache is behind.
+            let patch: Value = json!({"metadata": {"resourceVersion": mirror.resource_version()}, "spec": removed});
+            Api::<Volume>::all(context.client.clone())
+                .patch(&mirror.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+                .await?;
+            let message: String = format!(
+                "the spec {old} was removed: it is older than one that was applied, as after a restore of etcd"
+            );
+            context
+                .tell(
+                    mirror,
+                    &[&Finding::new("WishesTaken", State::Underway, "SpecOutdated", message)],
+                )
+                .await;
+            Ok(false)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_spec_that_is_older_than_the_recorded_one_is_not_applied() {
+        let of = |recorded: &str, generation: i64, replicas: Option<u32>| {
+            let metadata = json!({"creationTimestamp": "1970-01-01T00:01:00Z", "generation": generation});
+            let mirror = serde_json::from_value(json!({"metadata": metadata, "spec": {"replicas": replicas}})).unwrap();
+            let labels = [(LABEL.to_owned(), recorded.to_owned())].into();
+            judge(
+                &api::Volume {
+                    labels,
+                    ..api::Volume::default()
+                },
+                &mirror,
+            )
+        };
+        assert_eq!(of("", 1, None), Verdict::Known);
+        assert_eq!(of("", 2, Some(1)), Verdict::New((60, 2)));
+        assert_eq!(of("[60,2]", 2, Some(1)), Verdict::Known);
+        assert_eq!(of("[60,7]", 2, Some(1)), Verdict::Outdated);
+        assert_eq!(of("[90,1]", 2, Some(1)), Verdict::Outdated, "of an earlier object");
+        assert_eq!(of("[60,7]", 3, None), Verdict::New((60, 3)), "later edits count");
+    }
+}
