@@ -30,6 +30,10 @@ rules:
   - apiGroups: [""]
     resources: [namespaces, persistentvolumes]
     verbs: [get]
+  # Pods say which PVCs belong together, and which have hooks.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
   {{- if (.Values.copies).enabled }}
   - apiGroups: [cairn.storage]
     resources: [volumecopies]
@@ -41,7 +45,7 @@ rules:
     resources: [persistentvolumeclaims, persistentvolumes]
     verbs: [get, create]
   - apiGroups: [""]
-    resources: [persistentvolumeclaims]
+    resources: [persistentvolumeclaims, persistentvolumeclaims/status, persistentvolumes]
     verbs: [patch]
   {{- end }}
   - apiGroups: [events.k8s.io]
