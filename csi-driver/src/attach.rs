@@ -3,13 +3,14 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_api::client::FILE_SERVER_PREFIX;
+use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::capability::Role;
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 
 /// How often a volume is asked for again that a living holder has not let go.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -125,10 +126,47 @@ impl Claim {
     /// # Errors
     /// As [`Self::take`].
     pub(crate) async fn take_when_free(&self, patience: Duration) -> Result<Attachment, Status> {
+        self.when_free(patience, || self.take()).await
+    }
+
+    /// Keeps writers out until the volume is released, and waits for as long as `patience` says while there is one.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if a writer has the volume, who is named.
+    pub(crate) async fn exclude_writers(&self, patience: Duration) -> Result<(), Status> {
+        self.when_free(patience, || self.attach_reader()).await
+    }
+
+    async fn attach_reader(&self) -> Result<(), Status> {
+        let request: api::AttachVolumeRequest = api::AttachVolumeRequest {
+            name: self.volume.clone(),
+            client: self.client.clone(),
+            generation: next_generation(0),
+            ..api::AttachVolumeRequest::default()
+        };
+        let ask = |mut client: Client, request| async move { client.attach_reader(request).await };
+        match self.engines.call(request, ask).await {
+            // Until all engines are upgraded, only a writer that is there already can be noticed.
+            Err(status) if is_unsupported(status.code()) => match self.engines.volume(&self.volume).await?.attached() {
+                [] => Ok(()),
+                [writer, ..] => Err(Status::failed_precondition(format!(
+                    "volume {} is attached for writing to {writer}",
+                    self.volume
+                ))),
+            },
+            attached => attached.map(drop),
+        }
+    }
+
+    async fn when_free<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        patience: Duration,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Status> {
         let deadline = Instant::now() + patience;
         let mut is_told = false;
         loop {
-            match self.take().await {
+            match attempt().await {
                 Err(status) if status.code() == Code::FailedPrecondition && Instant::now() + PAUSE < deadline => {
                     if !std::mem::replace(&mut is_told, true) {
                         tracing::info!(volume = %self.volume, reason = %status.message(), "waiting for the volume");
@@ -146,8 +184,8 @@ impl Claim {
     }
 }
 
-/// For one that only reads. It takes the volume from nobody, and a writer may change what it sees. A revert, a copy's round or a salvage
-/// ends it.
+/// For one that only reads. It takes the volume from nobody, and without [`Claim::exclude_writers`] a writer may change what it sees.
+/// A revert, a copy's round or a salvage ends it.
 ///
 /// # Errors
 /// `NOT_FOUND` if there is no such volume.

@@ -155,6 +155,11 @@ impl Devices {
         }
     }
 
+    /// This node's claim to the volume.
+    pub(crate) fn claim(&self, volume: &str) -> Claim {
+        Claim::new(&self.engines, volume, &self.client)
+    }
+
     pub(crate) fn folder(&self, volume: &str) -> PathBuf {
         self.dir.join(volume)
     }
@@ -296,7 +301,7 @@ impl Devices {
         let attachment = if role == Role::Reader {
             attach::as_reader(&self.engines, volume).await?
         } else {
-            let claim = Claim::new(&self.engines, volume, &self.client).with_role(role);
+            let claim = self.claim(volume).with_role(role);
             claim.take_when_free(self.holder_patience).await?
         };
         crash::point("taken");
@@ -395,7 +400,7 @@ impl Devices {
     /// becomes the successor again, and forgets what it has cached.
     pub(crate) async fn rejoin(&self, volume: &str, device: &Path) -> Result<(), Status> {
         let Some(plan) = self.plan(volume)? else { return Ok(()) };
-        let claim: Claim = Claim::new(&self.engines, volume, &self.client).with_role(Role::Sharer);
+        let claim: Claim = self.claim(volume).with_role(Role::Sharer);
         let device: PathBuf = device.to_owned();
         let forget = move || -> io::Result<()> {
             let file: fs::File = fs::File::open(device)?;
@@ -449,23 +454,16 @@ impl Devices {
         if !self.is_known(volume) {
             return Ok(());
         }
-        let generation = match self.plan(volume)? {
-            Some(plan) => {
-                let generation = self.end(&dir, &plan).await?;
-                (!plan.attachment.is_reader()).then_some(generation)
-            }
+        let generation: u64 = match self.plan(volume)? {
+            Some(plan) if plan.attachment.is_reader() => self.end(&dir, &plan).await.map(next_generation)?,
+            Some(plan) => self.end(&dir, &plan).await?,
             // It may have been taken, and the driver ended before it could write that down.
-            None => Some(next_generation(0)),
+            None => next_generation(0),
         };
         crash::point("let-go");
-        if let Some(generation) = generation {
-            match Claim::new(&self.engines, volume, &self.client)
-                .release(generation)
-                .await
-            {
-                Err(status) if status.code() != Code::NotFound => return Err(status),
-                _ => tracing::info!(volume, "detached"),
-            }
+        match self.claim(volume).release(generation).await {
+            Err(status) if status.code() != Code::NotFound => return Err(status),
+            _ => tracing::info!(volume, "detached"),
         }
         crash::point("given-back");
         match fs::remove_dir_all(&dir) {

@@ -624,6 +624,10 @@ impl Control for Service {
         Err(Status::unimplemented("it has no data"))
     }
 
+    async fn attach_reader(&self, _: Request<AttachVolumeRequest>) -> Answer<Attachment> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn share_volume(&self, _: Request<AttachVolumeRequest>) -> Answer<Attachment> {
         Err(Status::unimplemented(""))
     }

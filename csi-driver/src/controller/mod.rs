@@ -245,12 +245,12 @@ impl ControllerService {
                 .collect());
         }
         if is_reader {
-            if there.is_attached_to(node) {
+            if there.is_attached_to(node) && !there.shared_read_only {
                 return Err(Status::already_exists(format!(
                     "volume {id} is attached read-write to node {node}"
                 )));
             }
-            // It takes the volume from nobody, so that engines have nothing to remember.
+            // The node attaches a filesystem itself, since it may have to replay the journal first.
             self.readers.add(id, node);
             return Ok([(ACCESS.to_owned(), READ.to_owned())].into());
         }
@@ -258,7 +258,7 @@ impl ControllerService {
             self.check_room(node).await?;
         }
         // Attaching again would end the node's connections.
-        if !there.shared_with.iter().any(|sharer| sharer == node) {
+        if there.shared_read_only || !there.shared_with.iter().any(|sharer| sharer == node) {
             attach::Claim::new(&self.engines, id, node)
                 .with_role(wanted.role())
                 .take()

@@ -1,4 +1,4 @@
-//! Tracks read-only attachments in the controller's memory, because the engines record only the writer.
+//! Tracks read-only attachments in the controller's memory, because the engines record no readers of raw devices or shared filesystems.
 //!
 //! Kubernetes compares its attachments with the controller's list, and publishes a volume again to any node that is missing from it. That
 //! restores the list after a restart.

@@ -28,6 +28,8 @@ use crate::sector::SectorSize;
 
 /// How long a volume's leader may take to serve the size that the volume has.
 const GROWTH_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a read-only mount waits for another node, which may only be replaying the journal. The kubelet asks again.
+const REPLAY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -53,6 +55,7 @@ struct Staging<'a> {
     devices: &'a Devices,
     volume: &'a str,
     path: &'a Path,
+    has_filesystem: bool,
     sector_size: SectorSize,
 }
 
@@ -71,6 +74,7 @@ pub(super) async fn stage(
         devices,
         volume,
         path: staging,
+        has_filesystem: wanted.access != Access::Block,
         sector_size,
     };
     let staged = place.attach(wanted, &mkfs_options).await;
@@ -89,6 +93,10 @@ pub(super) async fn stage(
 impl Staging<'_> {
     async fn open(self, role: Role) -> Result<Device, Status> {
         self.devices.begin(self.volume, self.path)?;
+        // The kernel caches a filesystem's metadata, and would mix that with what a writer has changed since.
+        if role == Role::Reader && self.has_filesystem {
+            self.devices.claim(self.volume).exclude_writers(REPLAY_TIME_MAX).await?;
+        }
         self.devices.open(self.volume, role, self.sector_size).await
     }
 
@@ -157,6 +165,12 @@ impl Staging<'_> {
     /// without. The volume is taken for so long.
     async fn recover(self, filesystem: Filesystem) -> Result<Device, Status> {
         self.devices.close(self.volume).await?;
+        self.devices.begin(self.volume, self.path)?;
+        match self.devices.claim(self.volume).take_when_free(REPLAY_TIME_MAX).await {
+            // Another reader has replayed it meanwhile, and keeps writers out.
+            Err(refusal) if refusal.code() == Code::FailedPrecondition => return self.open(Role::Reader).await,
+            taken => taken?,
+        };
         let device = self.open(Role::Writer).await?;
         let options: MountOptions<'_> = MountOptions {
             volume: self.volume,

@@ -61,6 +61,8 @@ pub enum Feature {
     Witness,
     /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
     Standing,
+    /// The call `AttachReader`.
+    Readers,
     /// Replicas compare themselves, and those that differ are set aside.
     Comparison,
 }
@@ -88,7 +90,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
-            Self::Standing | Self::Comparison => 14,
+            Self::Standing | Self::Readers | Self::Comparison => 14,
         }
     }
 }

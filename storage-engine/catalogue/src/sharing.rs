@@ -36,6 +36,8 @@ pub struct Sharing {
     /// The writer was attached again after its successor, so it succeeds that one in turn. A guest can start to migrate back before its
     /// first write.
     pub writer_returns: bool,
+    /// Clients that rely on the content not changing. While there are any, there is neither a writer nor an export.
+    pub readers: Vec<Sharer>,
     /// The iSCSI export. While there is one, the writer is an engine and there is no second client.
     pub iscsi: Option<Box<Export>>,
     /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first (`docs/internals/shared-filesystems.md`).
@@ -47,7 +49,7 @@ pub struct Sharing {
 impl Sharing {
     /// Whether the volume is closed to ordinary writers.
     pub const fn is_active(&self) -> bool {
-        self.writer.is_some() || self.iscsi.is_some()
+        self.writer.is_some() || self.iscsi.is_some() || !self.readers.is_empty()
     }
 
     /// Whether its export has an NAA identifier of type 6. Initiators know a disk by that, so only the first export can choose.
@@ -69,7 +71,11 @@ impl Sharing {
 
     /// The attached clients, the writer first. An iSCSI export has none.
     pub fn clients(&self) -> impl Iterator<Item = &Sharer> {
-        self.writer.iter().chain(&self.other).filter(|_| self.iscsi.is_none())
+        self.writer
+            .iter()
+            .chain(&self.other)
+            .chain(&self.readers)
+            .filter(|_| self.iscsi.is_none())
     }
 
     /// The attached client that gateways know by this id.
@@ -107,6 +113,10 @@ impl Sharing {
             Some(_) => {
                 format!("volume '{volume}' is exported over iSCSI: end that with `cairn volume unexport {volume}`")
             }
+            None if !self.readers.is_empty() => format!(
+                "volume '{volume}' is mounted read-only on '{}', which a write would corrupt: stop the pods that use it there",
+                names.join("' and '")
+            ),
             None => format!(
                 "volume '{volume}' has a shared attachment to '{}': detach a client with `cairn volume detach {volume} --client NAME`",
                 names.join("' and '")
@@ -126,6 +136,8 @@ pub enum SharingChange {
         /// keeps its role. Otherwise a former writer becomes the successor.
         instead_of: u64,
     },
+    /// Attaches a client that only reads. Since version 14 of the rules.
+    Read(Sharer),
     /// Detaches a client in this or an earlier generation, or all. The remaining one becomes the writer.
     Detach(Option<Sharer>),
     /// Makes the successor the writer.

@@ -27,6 +27,7 @@ pub const CALLS: [(&str, Nature); 100] = [
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
     ("AdvanceSwap", Internal),
+    ("AttachReader", Changes(&[CsiNode])),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
     ("BinVolume", Changes(&[Operator])),
     ("CancelRevert", Changes(&[Operator])),

@@ -6,7 +6,8 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{ClusterOptions, Controller, Node};
+use cairn_tests::nbd::Client;
+use cairn_tests::{ClusterOptions, Controller, Node, stalls};
 use tokio::runtime::Builder;
 use tonic::transport::Endpoint;
 
@@ -19,7 +20,7 @@ use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolum
 const MIB: u64 = 1 << 20;
 
 #[test]
-fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_neither_writes() -> Result<()> {
+fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         let dir = cluster.dir().to_owned();
         let mut nodes = Vec::new();
@@ -48,9 +49,20 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_neither_writes()
             ensure!(fs::read(pod.path().join("file"))? == b"everything", "another content");
             ensure!(fs::write(pod.path().join("file"), "x").is_err(), "a reader has written");
         }
-        let attached = &cluster.volume("copy")?["attached_to"];
-        ensure!(attached.is_null(), "a reader holds the volume: {attached}");
-        pods.iter().try_for_each(|pod| pod.stop())
+        let attach = || cluster.cairn().args(["volume", "attach", "copy", "--client", "writer"]);
+        for pod in &pods {
+            let refusal = attach().run()?.text();
+            ensure!(refusal.contains("is mounted read-only on"), "{refusal}");
+            let written = Client::connect(&cluster.engines[2].nbd_unix(), "copy")?.write(0, &[1; 4096]);
+            ensure!(written.is_err(), "a client has written beside a reader");
+            pod.stop()?;
+        }
+        stalls::ok(attach)?;
+        let refusal = format!("{:#}", pods[0].start().err().context("it is mounted beside a writer")?);
+        ensure!(refusal.contains("is attached for writing"), "{refusal}");
+        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        pods[0].start()?;
+        pods[0].stop()
     })
 }
 

@@ -55,6 +55,7 @@ pub(super) fn to_wire(sharing: Sharing) -> Option<wire::Sharing> {
         term: sharing.term,
         writer: sharing.writer.map(sharer_to_wire),
         other: sharing.other.map(sharer_to_wire),
+        readers: sharing.readers.into_iter().map(sharer_to_wire).collect(),
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(|export| export_to_wire(*export)),
@@ -68,6 +69,7 @@ pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
         term: sharing.term,
         writer: sharing.writer.map(sharer_from_wire),
         other: sharing.other.map(sharer_from_wire),
+        readers: sharing.readers.into_iter().map(sharer_from_wire).collect(),
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(export_from_wire).transpose()?,
@@ -79,6 +81,7 @@ pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
 pub(super) fn command_to_wire(group: GroupId, change: SharingChange) -> wire::Share {
     let (kind, client): (Kind, Option<Sharer>) = match change {
         SharingChange::Attach { client, instead_of } => (Kind::AttachInsteadOf(instead_of), Some(client)),
+        SharingChange::Read(client) => (Kind::Read(true), Some(client)),
         SharingChange::Detach(client) => (Kind::Detach(true), client),
         SharingChange::TakeOver(client) => (Kind::TakeOver(true), Some(client)),
         SharingChange::Export(Some(export)) => (Kind::Export(export_to_wire(*export)), None),
@@ -103,6 +106,7 @@ pub(super) fn command_from_wire(message: wire::Share) -> Result<Command, CodecEr
             client: client?,
             instead_of,
         },
+        Kind::Read(_) => SharingChange::Read(client?),
         Kind::Detach(_) => SharingChange::Detach(client.ok()),
         Kind::TakeOver(_) => SharingChange::TakeOver(client?),
         Kind::Export(export) => SharingChange::Export(Some(export_from_wire(export)?)),

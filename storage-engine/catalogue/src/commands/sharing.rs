@@ -14,6 +14,8 @@ use crate::wire::MountFence;
 const INITIATORS_MAX: usize = 64;
 /// A volume with more fences forgets those of nodes that have left the cluster, the oldest first.
 const FENCES_MAX: usize = 64;
+/// Every change of a volume carries all of its readers.
+const READERS_MAX: usize = 4096;
 
 /// Decides on [`crate::Command::Share`].
 pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChange) -> Decision {
@@ -33,7 +35,8 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
                 portal.address.clone_from(address);
             }
         }
-        (SharingChange::Attach { client, instead_of }, None) => {
+        (SharingChange::Read(client), None) if known.sharing.writer.is_none() => read(&mut sharing.readers, client)?,
+        (SharingChange::Attach { client, instead_of }, None) if known.sharing.readers.is_empty() => {
             attach(&mut sharing, name, client, *instead_of)?;
         }
         (SharingChange::Detach(meant), None) => detach(&mut sharing, |own| {
@@ -122,7 +125,20 @@ fn attach(sharing: &mut Sharing, volume: &str, client: &Sharer, instead_of: u64)
     Ok(())
 }
 
+fn read(readers: &mut Vec<Sharer>, client: &Sharer) -> Result<(), Refusal> {
+    if let Some(own) = readers.iter_mut().find(|own| own.name == client.name) {
+        own.generation = own.generation.max(client.generation);
+    } else if readers.len() < READERS_MAX {
+        readers.push(client.clone());
+    } else {
+        let rule: String = format!("a volume has at most {READERS_MAX}: clone it for the others");
+        return Err(invalid("the number of readers", readers.len() + 1, rule));
+    }
+    Ok(())
+}
+
 fn detach(sharing: &mut Sharing, is_meant: impl Fn(&Sharer) -> bool) {
+    sharing.readers.retain(|own| !is_meant(own));
     let mut remaining = [sharing.writer.take(), sharing.other.take()]
         .into_iter()
         .flatten()

@@ -38,7 +38,7 @@ fn mount(node: &str, generation: u64, stage: FenceStage) -> SharingChange {
 }
 
 fn change() -> impl Strategy<Value = SharingChange> {
-    (0..16, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
+    (0..17, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
         let client: Sharer = Sharer { name, generation };
         match kind {
             0..4 => SharingChange::Attach {
@@ -56,6 +56,7 @@ fn change() -> impl Strategy<Value = SharingChange> {
                 node: format!("n{generation}"),
                 address: client.name,
             },
+            14 => SharingChange::Read(client),
             _ => SharingChange::Export(None),
         }
     })
@@ -73,6 +74,7 @@ proptest! {
             let after: Sharing = codec::decode_volume(&codec::encode_volume(&catalogue.volumes[&group])).unwrap().sharing;
             prop_assert_eq!(run(&mut catalogue, &command).is_ok(), is_done);
             prop_assert_eq!(&catalogue.volumes[&group].sharing, &after);
+            prop_assert!(after.readers.is_empty() || (after.writer.is_none() && after.iscsi.is_none()));
             prop_assert!(after.term >= before.term + u64::from(after.writer != before.writer));
             prop_assert!(after.other.is_none() || (after.writer.is_some() && after.iscsi.is_none()));
             for earlier in &before.fences {

@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
     match call {
         "AddDisk" => told::<api::AddDiskRequest>(message),
-        "AttachVolume" | "ShareVolume" => told::<api::AttachVolumeRequest>(message),
+        "AttachReader" | "AttachVolume" | "ShareVolume" => told::<api::AttachVolumeRequest>(message),
         "CancelRevert" => told::<api::CancelRevertRequest>(message),
         "CreateJoinToken" => told::<api::CreateJoinTokenRequest>(message),
         "CreatePoint" => told::<api::CreatePointRequest>(message),

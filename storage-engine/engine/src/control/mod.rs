@@ -227,6 +227,15 @@ impl Control for ControlService {
         ))
     }
 
+    async fn attach_reader(&self, request: Request<api::AttachVolumeRequest>) -> Reply<api::Attachment> {
+        access::check_client(&request, &request.get_ref().client)?;
+        sharing::check(request.get_ref())?;
+        sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
+        on_leader!(&self.engine, request, attach_reader, |engine, request| sharing::read(
+            &engine, request
+        ))
+    }
+
     async fn fence_mount(&self, request: Request<api::FenceMountRequest>) -> Reply<api::FenceMountReply> {
         on_leader!(&self.engine, request, fence_mount, |engine, request| mounts::fence(
             &engine, request

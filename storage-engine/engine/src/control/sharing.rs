@@ -12,6 +12,7 @@ use cairn_core::event::{AttachmentChange, Command as CoreCommand};
 use tonic::{Code, Request, Response, Status};
 
 use crate::peers::attachment::{self, hand};
+use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, lookup, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
@@ -125,6 +126,37 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
         export: format!("{},shared={},generation={generation}", volume.name, request.client),
         generation,
         epoch,
+        size_bytes: volume.size_bytes,
+    })
+}
+
+/// On the meta leader: an `AttachReader` that has passed [`check`]. Readers have a term without a writer.
+pub(super) async fn read(engine: &Arc<Engine>, request: api::AttachVolumeRequest) -> Result<api::Attachment, Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Readers).await?;
+    let before: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Share).await?;
+    // The volume's log would refuse only a writer that is connected, and only after two changes of the catalogue.
+    if !before.sharing.is_active() {
+        require_unshared(engine, before).await?;
+        let seen: Survey = survey::survey(engine, &catalogue, Some(before)).await;
+        let writer: String = survey::describe(&catalogue, before, &seen).attached_to;
+        if !writer.is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "volume '{}' is attached for writing to {}: it can be mounted read-only once that has detached",
+                before.name,
+                attachment::holder_words(&catalogue, &writer)
+            )));
+        }
+    }
+    let client: Sharer = Sharer {
+        name: request.client,
+        generation: request.generation,
+    };
+    let volume: VolumeRecord = commit(engine, before.group, SharingChange::Read(client.clone())).await?;
+    let epoch: Epoch = acquire(engine, &volume, Some(SharingChange::Detach(Some(client)))).await?;
+    Ok(api::Attachment {
+        export: format!("{},access=read", volume.name),
+        generation: request.generation,
+        epoch: epoch.get(),
         size_bytes: volume.size_bytes,
     })
 }

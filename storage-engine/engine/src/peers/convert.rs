@@ -206,12 +206,8 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         pool: catalogue.pool_of(volume).to_owned(),
         moving_to_pool: volume.policy.pool.clone().unwrap_or_default(),
         shared_with: volume.sharing.clients().map(|client| client.name.clone()).collect(),
-        iscsi_target: volume
-            .sharing
-            .iscsi
-            .as_ref()
-            .map(|export| export.target.clone())
-            .unwrap_or_default(),
+        shared_read_only: !volume.sharing.readers.is_empty(),
+        iscsi_target: volume.sharing.iscsi.iter().map(|own| own.target.as_str()).collect(),
         iscsi_portals: iscsi_portals(volume),
         mount_fences: volume.sharing.fences.iter().map(recode).collect(),
         strict_spread: volume.policy.is_strict,

@@ -544,7 +544,10 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             (Some(_), Some(serving)) => format!("iSCSI on {}", serving.name),
             (Some(_), None) => "iSCSI".to_owned(),
             (None, Some(writer)) => writer.name.clone(),
-            (None, None) => holder_name(catalogue, survey, &status.holder),
+            (None, None) => match volume.sharing.readers.first() {
+                Some(reader) => reader.name.clone(),
+                None => holder_name(catalogue, survey, &status.holder),
+            },
         };
     }
     if volume.phase() != VolumePhase::Deleting && volume.has_majority() {
