@@ -287,7 +287,12 @@ impl Devices {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another node has it still, which is named.
-    pub(crate) async fn open(&self, volume: &str, role: Role, sector_size: SectorSize) -> Result<Device, Status> {
+    pub(crate) async fn open(
+        &self,
+        volume: &str,
+        role: Role,
+        sector_size: Option<SectorSize>,
+    ) -> Result<Device, Status> {
         let opened = self.take(volume, role, sector_size).await;
         if opened.as_ref().is_err_and(kubelet::is_final)
             && let Err(error) = self.close(volume).await
@@ -297,7 +302,11 @@ impl Devices {
         opened
     }
 
-    async fn take(&self, volume: &str, role: Role, sector_size: SectorSize) -> Result<Device, Status> {
+    async fn take(&self, volume: &str, role: Role, sector_size: Option<SectorSize>) -> Result<Device, Status> {
+        let sector_size: SectorSize = match sector_size {
+            Some(size) => size,
+            None => SectorSize::of_spec(&(&self.engines.volume(volume).await?).into()),
+        };
         let attachment = if role == Role::Reader {
             attach::as_reader(&self.engines, volume).await?
         } else {
@@ -417,7 +426,7 @@ impl Devices {
 
     /// Replaces the device of a shared volume from which this node was detached.
     pub(crate) async fn reopen(&self, volume: &str, staging: &Path) -> Result<Device, Status> {
-        let sector_size: SectorSize = self.plan(volume)?.map(|plan| plan.sector_size).unwrap_or_default();
+        let sector_size: Option<SectorSize> = self.plan(volume)?.map(|plan| plan.sector_size);
         self.close(volume).await?;
         self.begin(volume, staging)?;
         let device: Device = self.open(volume, Role::Sharer, sector_size).await?;

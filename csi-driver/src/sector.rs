@@ -4,9 +4,9 @@
 //! part of a block is a read-modify-write in the engine's gateway, which locks the block against the other writes of the one client that
 //! has the volume. Concurrent writes to different sectors of a block therefore all stay.
 //!
-//! Nodes find the size in the volume context, which is immutable and needs no request to an engine. The volume's settings keep it for
-//! clones, snapshots and backups, since CSI passes no context of a source. A copy of a volume with small sectors has them too, whatever
-//! its class says: its content may be unusable otherwise. A raw copy keeps either size, since partition tables count in sectors.
+//! Nodes take the size from the volume context, or else from the volume's settings. These also keep it for clones, snapshots and backups,
+//! since CSI passes no context of a source. A copy of a volume with small sectors has them too, whatever its class says: its content may
+//! be unusable otherwise. A raw copy keeps either size, since partition tables count in sectors.
 
 use std::collections::HashMap;
 
@@ -33,10 +33,14 @@ impl SectorSize {
         }
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn of_bytes(bytes: u32) -> Option<Self> {
         [Self::Small, Self::Native]
             .into_iter()
-            .find(|size| size.bytes().to_string() == text)
+            .find(|size| size.bytes() == bytes)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        Self::of_bytes(text.parse().ok()?)
     }
 
     pub(crate) fn of_spec(spec: &VolumeSpec) -> Self {
@@ -62,14 +66,15 @@ impl SectorSize {
 
     /// # Errors
     /// `INVALID_ARGUMENT` for another size, as a hand-written PersistentVolume may have.
-    pub(crate) fn of_context(context: &HashMap<String, String>) -> Result<Self, Status> {
-        context.get(SECTOR_SIZE).map_or(Ok(Self::Native), |text| {
+    pub(crate) fn of_context(context: &HashMap<String, String>) -> Result<Option<Self>, Status> {
+        let parse = |text: &String| {
             Self::parse(text).ok_or_else(|| {
                 Status::invalid_argument(format!(
                     "the PersistentVolume's attribute {SECTOR_SIZE} is '{text}': it has to be \"512\" or \"4096\""
                 ))
             })
-        })
+        };
+        context.get(SECTOR_SIZE).map(parse).transpose()
     }
 }
 

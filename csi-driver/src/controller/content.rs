@@ -97,10 +97,13 @@ impl Source {
                 }
                 let id: SnapshotId = required("snapshot id", &source.snapshot_id)?.parse()?;
                 let snapshot = service.snapshot(&id).await?;
-                let sector_size: Option<SectorSize> = match service.engines.volume(&id.volume).await {
-                    // A deleted volume shows no labels, so the class decides.
-                    Err(status) if status.code() == Code::NotFound => None,
-                    volume => Some(SectorSize::of_spec(&(&volume?).into())),
+                let sector_size: Option<SectorSize> = match SectorSize::of_bytes(snapshot.sector_size) {
+                    Some(size) => Some(size),
+                    // Engines of 0.1.0 tell it only with a volume that is not deleted.
+                    None => match service.engines.volume(&id.volume).await {
+                        Err(status) if status.code() == Code::NotFound => None,
+                        volume => Some(SectorSize::of_spec(&(&volume?).into())),
+                    },
                 };
                 Ok(Some(Self {
                     sector_size,

@@ -94,7 +94,7 @@ impl Inline {
             &staging,
             &written,
             &parameters.mkfs_options,
-            parameters.sector_size(),
+            Some(parameters.sector_size()),
         )
         .await?;
         volume::publish(&self.devices, name, &staging, target, wanted).await

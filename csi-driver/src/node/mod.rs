@@ -221,7 +221,7 @@ impl Node for NodeService {
                 .await?;
             return Ok(Response::new(csi::NodeStageVolumeResponse {}));
         }
-        let sector_size: SectorSize = SectorSize::of_context(&request.volume_context)?;
+        let sector_size: Option<SectorSize> = SectorSize::of_context(&request.volume_context)?;
         self.check_room(&id)?;
         let work = async move {
             let options = request.volume_context.get(MKFS_OPTIONS).map_or("", String::as_str);

@@ -56,7 +56,7 @@ struct Staging<'a> {
     volume: &'a str,
     path: &'a Path,
     has_filesystem: bool,
-    sector_size: SectorSize,
+    sector_size: Option<SectorSize>,
 }
 
 /// Makes the volume a device, with its filesystem mounted at `staging` if it is to have one. What has none is given one with `mkfs_options`.
@@ -67,7 +67,7 @@ pub(super) async fn stage(
     staging: &Path,
     wanted: &Use,
     mkfs_options: &str,
-    sector_size: SectorSize,
+    sector_size: Option<SectorSize>,
 ) -> Result<(), Status> {
     let mkfs_options = wanted.access.mkfs_options(mkfs_options)?;
     let place = Staging {

@@ -50,33 +50,43 @@ fn write_at_once(device: &Path) -> Result<()> {
     })
 }
 
+/// Returns the volume's context.
+fn create(
+    controller: &Controller,
+    capability: &csi::VolumeCapability,
+    name: &str,
+    size: Option<&str>,
+    source: Option<Type>,
+) -> Result<HashMap<String, String>> {
+    let request = csi::CreateVolumeRequest {
+        name: name.to_owned(),
+        capacity_range: Some(csi::CapacityRange {
+            required_bytes: 1 << 20,
+            limit_bytes: 0,
+        }),
+        volume_capabilities: vec![capability.clone()],
+        parameters: size
+            .map(|size| ("sectorSize".to_owned(), size.to_owned()))
+            .into_iter()
+            .collect(),
+        volume_content_source: source.map(|source| csi::VolumeContentSource { r#type: Some(source) }),
+        ..csi::CreateVolumeRequest::default()
+    };
+    let address: String = format!("unix:{}", controller.socket().display());
+    Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
+        let made = client.create_volume(request).await?.into_inner();
+        Ok(made.volume.context("no volume")?.volume_context)
+    })
+}
+
 #[test]
 fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
     with_node(|cluster, node| {
         let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
         let capability: csi::VolumeCapability = Pod::new(node, "any", "")?.capability();
-        let create = |name: &str, size: Option<&str>, source: Option<Type>| -> Result<HashMap<String, String>> {
-            let request = csi::CreateVolumeRequest {
-                name: name.to_owned(),
-                capacity_range: Some(csi::CapacityRange {
-                    required_bytes: 1 << 20,
-                    limit_bytes: 0,
-                }),
-                volume_capabilities: vec![capability.clone()],
-                parameters: size
-                    .map(|size| ("sectorSize".to_owned(), size.to_owned()))
-                    .into_iter()
-                    .collect(),
-                volume_content_source: source.map(|source| csi::VolumeContentSource { r#type: Some(source) }),
-                ..csi::CreateVolumeRequest::default()
-            };
-            let address: String = format!("unix:{}", controller.socket().display());
-            Builder::new_current_thread().enable_all().build()?.block_on(async {
-                let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
-                let made = client.create_volume(request).await?.into_inner();
-                Ok(made.volume.context("no volume")?.volume_context)
-            })
-        };
+        let create =
+            |name: &str, size: Option<&str>, source: Option<Type>| create(&controller, &capability, name, size, source);
         for (name, asked, expected) in [("plain", None, "4096"), ("small", Some("512"), "512")] {
             let mut pod = Pod::new(node, name, "")?;
             pod.context = create(name, asked, None)?;
@@ -111,6 +121,20 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
             ensure!(fs::read(pod.path())?.starts_with(&written), "{name} lacks a sector");
             pod.stop()?;
         }
-        Ok(())
+        cluster.json(&["volume", "delete", "small", "--keep-snapshots"])?;
+        let snapshot_id = "small@one".to_owned();
+        let context = create("late", None, Some(Type::Snapshot(SnapshotSource { snapshot_id })))?;
+        ensure!(
+            context.get("sectorSize").is_some_and(|size| size == "512"),
+            "{context:?}"
+        );
+        // A PersistentVolume that was written by hand has no context.
+        let pod = Pod::new(node, "late", "")?;
+        pod.start()?;
+        ensure!(
+            blockdev("--getss", &pod.path())? == "512",
+            "the volume's own size is ignored"
+        );
+        pod.stop()
     })
 }

@@ -228,7 +228,7 @@ impl Servers {
                 &path,
                 &wanted,
                 &spec.mkfs_options,
-                spec.sector_size,
+                Some(spec.sector_size),
             )
             .await
         };

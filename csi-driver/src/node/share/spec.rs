@@ -87,7 +87,7 @@ impl Spec {
             filesystem: filesystem.name().to_owned(),
             flags: server,
             mkfs_options: context.get(MKFS_OPTIONS).cloned().unwrap_or_default(),
-            sector_size: SectorSize::of_context(context)?,
+            sector_size: SectorSize::of_context(context)?.unwrap_or_default(),
         };
         Ok((spec, client))
     }

@@ -508,6 +508,12 @@ pub(crate) fn snapshot(
         index: snapshot.index.get(),
         of_revert: snapshot.kind != SnapshotKind::Plain,
         frozen: snapshot.frozen,
+        sector_size: volume
+            .policy
+            .labels
+            .get(cairn_api::labels::SECTOR_SIZE)
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(cairn_api::units::BLOCK_SIZE),
         kept_bytes: space.map(|space| space.kept_bytes),
         exclusive_bytes: space.map(|space| space.exclusive_bytes),
         together_id: snapshot.together.map_or(0, |together| together.first.get()),
