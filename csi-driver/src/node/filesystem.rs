@@ -94,6 +94,10 @@ pub(crate) async fn mount(
     if is_read_only {
         options.push("ro");
     }
+    if wanted == Filesystem::Ext4 {
+        // By default it writes on, and spreads the corruption. A later option overrides this one.
+        options.insert(0, "errors=remount-ro");
+    }
     if wanted == Filesystem::Xfs {
         // A copy of a volume has the same identifier, and may be on the same node.
         options.push("nouuid");

@@ -1,8 +1,13 @@
 //! The driver formats only what is new: a volume without data, or one on which its own `mkfs` has not finished.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, Node, stalls};
+use nix::sys::stat::{major, minor};
 
 use crate::pod::{Pod, with_node, write};
 
@@ -75,6 +80,21 @@ fn a_failed_mkfs_leaves_a_new_volume_and_no_licence_to_format_later_data() -> Re
         assert_refused_and_unchanged(cluster, node, "raw", "ext4")?;
         let pod = Pod::new(node, "blank", "ext4")?;
         pod.start()?;
+        pod.stop()
+    })
+}
+
+#[test]
+fn ext4_stops_writing_once_it_finds_corruption() -> Result<()> {
+    with_node(|cluster, node| {
+        cluster.create_volume("data", 32 * MIB)?;
+        let pod = Pod::new(node, "data", "ext4")?;
+        pod.start()?;
+        let number = fs::metadata(pod.path())?.dev();
+        let device = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
+        let name = device.file_name().context("a device without a name")?;
+        let options = fs::read_to_string(Path::new("/proc/fs/ext4").join(name).join("options"))?;
+        ensure!(options.contains("errors=remount-ro"), "{options}");
         pod.stop()
     })
 }
