@@ -1,4 +1,4 @@
-//! The two system calls.
+//! The system calls.
 
 use std::fs::File;
 use std::io;
@@ -21,6 +21,25 @@ pub fn freeze(file: &File) -> io::Result<()> {
 /// `EINVAL` if it is not frozen.
 pub fn thaw(file: &File) -> io::Result<()> {
     call(file, 120)
+}
+
+/// Sets the label of the filesystem of `file` to what it is, which makes XFS write its superblock.
+///
+/// # Errors
+/// `ENOTTY` if the filesystem has no label that can be set while it is mounted.
+pub fn rewrite_label(file: &File) -> io::Result<()> {
+    /// `FSLABEL_MAX`.
+    const BYTES: usize = 256;
+    let mut label: [u8; BYTES] = [0; BYTES];
+    // `FS_IOC_GETFSLABEL` and `FS_IOC_SETFSLABEL`.
+    for request in [
+        nix::request_code_read!(0x94, 49, BYTES),
+        nix::request_code_write!(0x94, 50, BYTES),
+    ] {
+        // SAFETY: the descriptor is borrowed for the call, and both requests access at most `BYTES` bytes of their argument.
+        Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), request, label.as_mut_ptr()) })?;
+    }
+    Ok(())
 }
 
 fn call(file: &File, number: u8) -> io::Result<()> {

@@ -309,22 +309,7 @@ pub(crate) async fn grow(device: &Path, path: &Path, filesystem: &str) -> Result
 ///
 /// Setting the label writes the superblock at once. So would a freeze, but a driver that is killed would never thaw it.
 async fn write_xfs_superblock(path: &str) -> Result<(), Status> {
-    let shown: String = run("xfs_io", &["-c", "label", path]).await?;
-    let is_plain = |label: &str| {
-        label
-            .chars()
-            .all(|letter| letter.is_ascii_alphanumeric() || "-_./".contains(letter))
-    };
-    let command: String = match shown
-        .trim()
-        .strip_prefix("label = \"")
-        .and_then(|rest| rest.strip_suffix('"'))
-    {
-        Some("") => "label -c".to_owned(),
-        Some(label) if is_plain(label) => format!("label -s {label}"),
-        _ => return Err(Status::internal(format!("xfs_io might change this label: {shown:?}"))),
-    };
-    run("xfs_io", &["-c", &command, path]).await.map(drop)
+    on_device(path, |path| cairn_fsfreeze::rewrite_label(&File::open(path)?)).await
 }
 
 #[cfg(test)]

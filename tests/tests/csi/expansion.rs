@@ -1,4 +1,4 @@
-//! A filesystem that cannot be expanded while it is staged.
+//! The expansion of a filesystem while it is staged.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::{Node, wait};
+use cairn_tests::command::system;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Node, Tool, wait};
 
 use crate::pod::{Pod, with_node, write};
 use crate::protocol::csi;
@@ -60,5 +62,29 @@ fn a_failed_expansion_keeps_the_mount_and_is_retried() -> Result<()> {
             wait::until("the pod ends", TIMEOUT, || pod.stop())?;
         }
         Ok(())
+    })
+}
+
+/// Linux may be unable to replay the log of an XFS that has grown twice since its superblock was written.
+#[test]
+fn an_expanded_xfs_has_its_size_in_the_superblock_whatever_its_label() -> Result<()> {
+    const LABEL: &str = "db+wal:1";
+    with_node(|cluster, node| {
+        cluster.create_volume("data", 320 << 20)?;
+        let pod: Pod<'_> = Pod::new(node, "data", "xfs")?;
+        pod.start()?;
+        let relabel = Tool::new(system("xfs_io")).args(["-c", &format!("label -s {LABEL}")]);
+        relabel.arg(pod.path()).ok()?;
+        pod.stop()?;
+        cluster.json(&["volume", "resize", "data", "--size", "512MiB"])?;
+        pod.start()?;
+        let superblock = Client::connect(&cluster.engines[0].nbd_unix(), "data,access=read")?.read(0, 4096)?;
+        // `sb_dblocks` and `sb_fname`.
+        ensure!(
+            superblock[8..16] == ((512_u64 << 20) / 4096).to_be_bytes(),
+            "it has the old size"
+        );
+        ensure!(superblock[108..].starts_with(LABEL.as_bytes()), "the label has changed");
+        pod.stop()
     })
 }
