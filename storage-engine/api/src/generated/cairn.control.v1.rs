@@ -1222,9 +1222,12 @@ pub struct Volume {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Clients attached through ShareVolume, the writer first.
+    /// Clients attached through ShareVolume, the writer first, or through AttachReader.
     #[prost(string, repeated, tag = "93")]
     pub shared_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The clients in `shared_with` only read, and keep writers out.
+    #[prost(bool, tag = "141")]
+    pub shared_read_only: bool,
     /// Target name. Empty unless the volume is exported over iSCSI.
     #[prost(string, tag = "94")]
     pub iscsi_target: ::prost::alloc::string::String,
@@ -1986,6 +1989,9 @@ pub struct Snapshot {
     /// The volume's filesystem was frozen while the snapshot was taken.
     #[prost(bool, tag = "13")]
     pub frozen: bool,
+    /// Logical sector size of its volume in bytes, even if that was deleted. Earlier releases report 0.
+    #[prost(uint32, tag = "41")]
+    pub sector_size: u32,
 }
 /// Space used by a snapshot. See the fields of the same names in `Snapshot`.
 #[derive(serde::Serialize)]
@@ -4189,6 +4195,21 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Attaches a volume to any number of clients that only read, and keeps all writers out until each has detached. Uses
+        /// only `name`, `client` and `generation`. Idempotent. Fails with FAILED_PRECONDITION if a writer is attached, and with
+        /// UNIMPLEMENTED while any engine is of an earlier release.
+        pub fn attach_reader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
+        ) -> Reply<'_, super::Attachment> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::AttachVolumeRequest>,
+            ) -> Reply<'_, super::Attachment> {
+                caller.unary("/cairn.control.v1.Control/AttachReader", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
         /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
         /// UNIMPLEMENTED while any engine is of an earlier release.
@@ -5456,6 +5477,13 @@ pub mod control_server {
             &self,
             request: Request<super::AttachVolumeRequest>,
         ) -> Result<Response<super::Attachment>, Status>;
+        /// Attaches a volume to any number of clients that only read, and keeps all writers out until each has detached. Uses
+        /// only `name`, `client` and `generation`. Idempotent. Fails with FAILED_PRECONDITION if a writer is attached, and with
+        /// UNIMPLEMENTED while any engine is of an earlier release.
+        async fn attach_reader(
+            &self,
+            request: Request<super::AttachVolumeRequest>,
+        ) -> Result<Response<super::Attachment>, Status>;
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
         /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
         /// UNIMPLEMENTED while any engine is of an earlier release.
@@ -6168,6 +6196,14 @@ pub mod control_server {
                         call,
                         service,
                         |service, request| service.share_volume(request),
+                    )
+            }
+            "/cairn.control.v1.Control/AttachReader" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.attach_reader(request),
                     )
             }
             "/cairn.control.v1.Control/FenceMount" => {

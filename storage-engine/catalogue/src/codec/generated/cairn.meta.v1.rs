@@ -796,6 +796,8 @@ pub struct Sharing {
     pub fences: ::prost::alloc::vec::Vec<MountFence>,
     #[prost(bool, tag = "8")]
     pub had_naa6: bool,
+    #[prost(message, repeated, tag = "9")]
+    pub readers: ::prost::alloc::vec::Vec<Sharer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MountFence {
@@ -853,7 +855,7 @@ pub struct Share {
     pub group: u64,
     #[prost(message, optional, tag = "2")]
     pub client: ::core::option::Option<Sharer>,
-    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<share::Kind>,
 }
 /// Nested message and enum types in `Share`.
@@ -877,6 +879,8 @@ pub mod share {
         /// without a port
         #[prost(message, tag = "10")]
         MovePortal(super::Portal),
+        #[prost(bool, tag = "11")]
+        Read(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
