@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::{BufMut as _, BytesMut};
 use cairn_nbd::wire::{
-    Dialect, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, Request, SIMPLE_REPLY_MAGIC, client_flag, command, info,
-    option_code, reply_code,
+    Agreement, Dialect, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, Request, SIMPLE_REPLY_MAGIC, allocation,
+    client_flag, command, info, option_code, reply_code,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -20,12 +20,31 @@ const ANSWER_BYTES_MAX: u32 = 64 << 10;
 /// `NotFound` if there is no such export, or `PermissionDenied` for another refusal, with its reason; else what went wrong with the
 /// connection.
 pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
+    enter_with(stream, export, Agreement::default()).await.map(drop)
+}
+
+/// As [`enter`], for a caller that speaks another dialect itself. Returns the export's size in bytes.
+///
+/// # Errors
+/// As [`enter`].
+pub async fn enter_with(stream: &mut Socket, export: &str, agreement: Agreement) -> io::Result<u64> {
     greet(stream).await?;
-    go(stream, export).await.map(drop)
+    match agreement.dialect {
+        Dialect::Simple => {}
+        Dialect::Structured => drop(ask(stream, option_code::STRUCTURED_REPLY, &[]).await?),
+        Dialect::Extended => drop(ask(stream, option_code::EXTENDED_HEADERS, &[]).await?),
+    }
+    if agreement.allocation {
+        let mut query: Vec<u8> = string(export)?;
+        query.put_u32(1);
+        query.extend(string(allocation::NAME)?);
+        ask(stream, option_code::SET_META_CONTEXT, &query).await?;
+    }
+    go(stream, export).await
 }
 
 /// Answers the greeting with which a connection begins.
-pub(crate) async fn greet(stream: &mut Socket) -> io::Result<()> {
+async fn greet(stream: &mut Socket) -> io::Result<()> {
     if (stream.read_u64().await?, stream.read_u64().await?) != (GREETING_MAGIC, OPTION_MAGIC) {
         return Err(broken("it does not speak NBD"));
     }
@@ -36,7 +55,7 @@ pub(crate) async fn greet(stream: &mut Socket) -> io::Result<()> {
 }
 
 /// Ends the negotiation, and returns the export's size in bytes.
-pub(crate) async fn go(stream: &mut Socket, export: &str) -> io::Result<u64> {
+async fn go(stream: &mut Socket, export: &str) -> io::Result<u64> {
     let mut body: Vec<u8> = string(export)?;
     body.put_u16(0);
     let answers: Vec<Vec<u8>> = ask(stream, option_code::GO, &body).await?;
@@ -47,13 +66,13 @@ pub(crate) async fn go(stream: &mut Socket, export: &str) -> io::Result<u64> {
 }
 
 /// A text as options have it, behind its length.
-pub(crate) fn string(text: &str) -> io::Result<Vec<u8>> {
+fn string(text: &str) -> io::Result<Vec<u8>> {
     let length: u32 = u16::try_from(text.len()).map_err(io::Error::other)?.into();
     Ok([&length.to_be_bytes(), text.as_bytes()].concat())
 }
 
 /// Sends an option, and returns the answers that come before its acknowledgement.
-pub(crate) async fn ask(stream: &mut Socket, option: u32, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+async fn ask(stream: &mut Socket, option: u32, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let mut bytes = BytesMut::new();
     bytes.put_u64(OPTION_MAGIC);
     bytes.put_u32(option);

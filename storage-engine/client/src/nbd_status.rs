@@ -3,9 +3,9 @@
 
 use std::io;
 
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::{Buf as _, BytesMut};
 use cairn_nbd::wire::{
-    Dialect, EXTENDED_REPLY_MAGIC, Request, allocation, chunk_type, command, command_flag, option_code,
+    Agreement, Dialect, EXTENDED_REPLY_MAGIC, Request, allocation, chunk_type, command, command_flag,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -20,13 +20,11 @@ const ONE_EXTENT_BYTES: u64 = 24;
 /// # Errors
 /// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection or a request.
 pub async fn first_data(stream: &mut Socket, export: &str) -> io::Result<Option<u64>> {
-    nbd::greet(stream).await?;
-    nbd::ask(stream, option_code::EXTENDED_HEADERS, &[]).await?;
-    let mut query: Vec<u8> = nbd::string(export)?;
-    query.put_u32(1);
-    query.extend(nbd::string(allocation::NAME)?);
-    nbd::ask(stream, option_code::SET_META_CONTEXT, &query).await?;
-    let size_bytes: u64 = nbd::go(stream, export).await?;
+    let agreement = Agreement {
+        dialect: Dialect::Extended,
+        allocation: true,
+    };
+    let size_bytes: u64 = nbd::enter_with(stream, export, agreement).await?;
     let mut offset: u64 = 0;
     while offset < size_bytes {
         let (length, flags): (u64, u64) = extent_at(stream, offset, size_bytes - offset).await?;

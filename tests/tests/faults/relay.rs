@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
-use cairn_tests::nbd::{Client, Command};
+use cairn_tests::nbd::{Client, Command, Dialect};
 use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
 
 use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
@@ -78,7 +78,11 @@ fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() ->
     with_fresh(&scene::options(), |cluster| {
         let export: String = attached(cluster)?;
         let relay: Engine = cluster.engines[0].start_relay()?;
-        let mut client = Client::connect(&cluster.engines[0].nbd_unix(), &export)?;
+        let structured = Dialect {
+            structured: true,
+            ..Dialect::default()
+        };
+        let mut client = Client::connect_as(&cluster.engines[0].nbd_unix(), &export, structured)?;
         let mut idle = Client::connect(&cluster.engines[0].nbd_unix(), &export)?;
         client.write(0, &[1; 4096])?;
         let data: Vec<u8> = (0..1_u32 << 18).flat_map(u32::to_le_bytes).collect();
@@ -107,13 +111,17 @@ fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() ->
 }
 
 #[test]
-fn a_reader_keeps_its_history_from_engine_to_engine() -> Result<()> {
+fn a_reader_with_structured_replies_keeps_its_history_from_engine_to_engine() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         cluster.create_volume(VOLUME, 1 << 20)?;
         cluster.json(&["snapshot", "create", VOLUME, "--name", "s"])?;
         let relay: Engine = cluster.engines[0].start_relay()?;
-        let connect =
-            |cluster: &Cluster| Client::connect(&cluster.engines[0].nbd_unix(), &format!("{VOLUME},access=read"));
+        let structured = Dialect {
+            structured: true,
+            ..Dialect::default()
+        };
+        let export = format!("{VOLUME},access=read");
+        let connect = |cluster: &Cluster| Client::connect_as(&cluster.engines[0].nbd_unix(), &export, structured);
         let (mut older, mut idle) = (connect(cluster)?, connect(cluster)?);
         cluster.json(&["volume", "revert", VOLUME, "--to", "s"])?;
         let mut newer: Client = connect(cluster)?;

@@ -13,6 +13,7 @@ use cairn_api::units::ByteSize;
 use cairn_catalogue::{Catalogue, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use cairn_core::event::{Admission, Command, Machine};
 use cairn_crypto::VolumeCipher;
+use cairn_nbd::Session;
 use cairn_reactor::Opening;
 use cairn_tls::{Identity, Role};
 use tokio::time::Instant;
@@ -147,12 +148,7 @@ impl<'a> Lookups<'a> {
     }
 
     /// Gives a connection that has entered the last export to a disk's thread.
-    pub(super) fn serve(
-        self,
-        socket: OwnedFd,
-        session: Box<dyn FrontendSession>,
-        info: DeviceInfo,
-    ) -> Result<(), String> {
+    pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo) -> Result<(), String> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
             volume,
@@ -174,9 +170,9 @@ impl<'a> Lookups<'a> {
             cipher,
             client,
             admission,
-            successor: portable.map(|export| successor::relay(engine, volume.group, export)),
+            successor: portable.map(|export| successor::relay(engine, volume.group, export, session.agreement())),
         };
-        adopt(engine, &*thread, socket, session, opening, volume.update());
+        adopt(engine, &*thread, socket, Box::new(session), opening, volume.update());
         Ok(())
     }
 

@@ -237,7 +237,7 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let socket: OwnedFd = hand_over(stream).map_err(|error| error.to_string())?;
     let span = tracing::info_span!("nbd", tls = session.is_encrypted());
-    span.in_scope(|| lookups.serve(socket, Box::new(session), info))
+    span.in_scope(|| lookups.serve(socket, session, info))
 }
 
 async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(

@@ -38,5 +38,9 @@ async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), Stri
         .lookup(export)
         .await
         .map_err(|refusal| format!("{export}: {refusal:?}"))?;
-    lookups.serve(connection.socket.into(), Box::new(Session::resumed(info.clone())), info)
+    lookups.serve(
+        connection.socket.into(),
+        Session::resumed(info.clone(), connection.route.agreement),
+        info,
+    )
 }

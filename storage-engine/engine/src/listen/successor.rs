@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, NodeRecord};
 use cairn_core::event::MemberKind;
+use cairn_nbd::wire::Agreement;
 use cairn_reactor::Successor;
 
 use crate::relay::transfer::{self, Connection, Route};
@@ -16,7 +17,7 @@ use crate::state::Engine;
 const ENGINES_MAX: usize = 5;
 
 /// What becomes of a connection to `export` when the engine stops.
-pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String) -> Successor {
+pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String, agreement: Agreement) -> Successor {
     // The thread keeps the successor for as long as the connection.
     let connected: Arc<()> = engine.metrics.connect(group);
     let engine: Weak<Engine> = Arc::downgrade(engine);
@@ -27,6 +28,7 @@ pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String) -> Suc
         let route = Route {
             export,
             engines: others(&engine, group),
+            agreement,
         };
         let connection = Connection {
             socket: socket.into(),

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use cairn_client::{Engines, nbd, tunnel};
+use cairn_nbd::wire::Agreement;
 use cairn_tls::{Connector, Credentials};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
@@ -88,7 +89,14 @@ impl Relay {
         let engine: UnixStream = timeout(SEARCH_TIMEOUT, self.find_engine(&route))
             .await
             .context("no engine serves it")??;
-        forward::until(&mut client, &unread, engine, self.own_engine_serves(&route.export)).await?;
+        forward::until(
+            &mut client,
+            &unread,
+            engine,
+            route.agreement.dialect,
+            self.own_engine_serves(&route.export),
+        )
+        .await?;
         let back = Connection {
             socket: client.into_std()?,
             route,
@@ -109,7 +117,7 @@ impl Relay {
                 .chain([None])
                 .collect::<Vec<Option<&str>>>()
             {
-                match self.open(address, &route.export).await {
+                match self.open(address, &route.export, route.agreement).await {
                     Ok(stream) => {
                         tracing::info!(export = route.export, engine = address, "carrying a connection");
                         return Ok(stream);
@@ -123,7 +131,7 @@ impl Relay {
     }
 
     /// Without an address, at this machine's engine.
-    async fn open(&self, address: Option<&str>, export: &str) -> Result<UnixStream> {
+    async fn open(&self, address: Option<&str>, export: &str, agreement: Agreement) -> Result<UnixStream> {
         let open = async {
             let mut stream: UnixStream = match address {
                 Some(address) => {
@@ -132,7 +140,7 @@ impl Relay {
                 }
                 None => UnixStream::connect(&self.nbd_socket).await?,
             };
-            nbd::enter(&mut stream, export).await?;
+            nbd::enter_with(&mut stream, export, agreement).await?;
             Ok(stream)
         };
         timeout(OPEN_TIMEOUT, open).await?
@@ -143,7 +151,7 @@ impl Relay {
         let reader: String = format!("{},access=read", export.split(',').next().unwrap_or(export));
         loop {
             sleep(PAUSE).await;
-            if let Ok(mut stream) = self.open(None, &reader).await
+            if let Ok(mut stream) = self.open(None, &reader, Agreement::default()).await
                 && nbd::probe(&mut stream).await.is_ok()
             {
                 return;

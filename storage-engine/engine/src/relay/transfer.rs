@@ -2,6 +2,8 @@
 //!
 //! The sender connects to the receiver's Unix socket. It sends one version byte with the descriptor, then the route as JSON and the unread
 //! bytes, each prefixed with its length (4 bytes, big-endian). A truncated transfer is dropped, which closes the client's connection.
+//!
+//! A client with simple replies is sent as version 1. Any other is version 2, which 0.1.0 drops instead of answering in the wrong dialect.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -11,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_api::block::REQUEST_BYTES_MAX;
+use cairn_nbd::wire::{Agreement, Dialect};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
@@ -20,7 +23,8 @@ use tokio::net::UnixListener;
 
 use crate::sockets;
 
-const VERSION: u8 = 1;
+const VERSION_SIMPLE: u8 = 1;
+const VERSION: u8 = 2;
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A request, and what was received ahead.
@@ -48,6 +52,25 @@ pub(crate) struct Route {
     pub(crate) export: String,
     /// Control addresses, the best first.
     pub(crate) engines: Vec<String>,
+    /// What the client has negotiated.
+    #[serde(default, with = "SentAgreement")]
+    pub(crate) agreement: Agreement,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Agreement")]
+struct SentAgreement {
+    #[serde(with = "SentDialect")]
+    dialect: Dialect,
+    allocation: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Dialect")]
+enum SentDialect {
+    Simple,
+    Structured,
+    Extended,
 }
 
 /// A client's connection on which no reply is owed.
@@ -67,7 +90,11 @@ impl Connection {
         let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        sendmsg(&stream, &[IoSlice::new(&[VERSION])], &mut control, SendFlags::NOSIGNAL)?;
+        let version: u8 = match self.route.agreement.dialect {
+            Dialect::Simple => VERSION_SIMPLE,
+            Dialect::Structured | Dialect::Extended => VERSION,
+        };
+        sendmsg(&stream, &[IoSlice::new(&[version])], &mut control, SendFlags::NOSIGNAL)?;
         for part in [&serde_json::to_vec(&self.route)?, &self.unread] {
             stream.write_all(&u32::try_from(part.len()).map_err(io::Error::other)?.to_be_bytes())?;
             stream.write_all(part)?;
@@ -88,12 +115,14 @@ impl Connection {
             RecvFlags::CMSG_CLOEXEC,
         )?;
         let socket: Option<OwnedFd> = control.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut descriptors) if version == [VERSION] => descriptors.next(),
+            RecvAncillaryMessage::ScmRights(mut descriptors) if matches!(version, [VERSION_SIMPLE | VERSION]) => {
+                descriptors.next()
+            }
             _ => None,
         });
         Ok(Self {
             socket: socket
-                .ok_or_else(|| io::Error::other(format!("no descriptor of version {VERSION}")))?
+                .ok_or_else(|| io::Error::other(format!("no descriptor of a version up to {VERSION}")))?
                 .into(),
             route: serde_json::from_slice(&part(stream)?)?,
             unread: part(stream)?,

@@ -8,7 +8,7 @@ use crate::limits::Limits;
 use crate::negotiation::{Entry, ListedExport, LookupRefusal, Negotiation, Question, Step, TlsState};
 use crate::output::Output;
 use crate::transmission::Transmission;
-use crate::wire::Dialect;
+use crate::wire::Agreement;
 
 #[derive(Debug)]
 enum Phase {
@@ -41,14 +41,21 @@ impl Protocol {
         }
     }
 
-    /// Begins with the transmission, with simple replies.
-    pub(crate) fn skip_negotiation(&mut self, export: DeviceInfo) {
+    /// Begins with the transmission.
+    pub(crate) fn skip_negotiation(&mut self, export: DeviceInfo, Agreement { dialect, allocation }: Agreement) {
         self.output = Output::default();
         self.step(Step::Enter(Entry {
             export,
-            dialect: Dialect::Simple,
-            allocation: false,
+            dialect,
+            allocation,
         }));
+    }
+
+    pub(crate) fn agreement(&self) -> Agreement {
+        match &self.phase {
+            Phase::Negotiation(_) => Agreement::default(),
+            Phase::Transmission(transmission) => transmission.agreement(),
+        }
     }
 
     pub(crate) fn unfinished_request(&self) -> Option<Vec<u8>> {

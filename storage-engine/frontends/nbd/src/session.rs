@@ -8,6 +8,7 @@ use crate::limits::TLS_RECEIVE_BYTES;
 use crate::negotiation::{ListedExport, LookupRefusal, Question, TlsState};
 use crate::protocol::Protocol;
 use crate::tls::{TlsChannel, TlsPolicy};
+use crate::wire::Agreement;
 use crate::{CloseReason, Limits};
 
 /// The server's side of one NBD connection, without its I/O.
@@ -34,10 +35,10 @@ impl Session {
         Self::with_limits(policy, Limits::default())
     }
 
-    /// The session of a connection that another process has served so far: with simple replies, without TLS, between two requests.
-    pub fn resumed(export: DeviceInfo) -> Self {
+    /// The session of a connection that another process has served so far: without TLS, between two requests.
+    pub fn resumed(export: DeviceInfo, agreement: Agreement) -> Self {
         let mut session = Self::new(TlsPolicy::Off);
-        session.protocol.skip_negotiation(export);
+        session.protocol.skip_negotiation(export, agreement);
         session
     }
 
@@ -64,6 +65,11 @@ impl Session {
     /// The export that the client entered.
     pub fn export(&self) -> Option<&DeviceInfo> {
         self.protocol.export()
+    }
+
+    /// What was negotiated, once an export has been entered.
+    pub fn agreement(&self) -> Agreement {
+        self.protocol.agreement()
     }
 
     /// What the negotiation waits for the driver to answer. Nothing is wanted from the connection meanwhile.

@@ -50,7 +50,7 @@ pub(super) enum RequestStep {
 
 /// Judges a request by its header.
 pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, CloseReason> {
-    let payload = payload_bytes(request, terms.dialect);
+    let payload = request.payload_bytes(terms.dialect);
     // With extended headers the document asks for the connection to be dropped at once ("Request message").
     let limit = if terms.dialect == Dialect::Extended {
         PAYLOAD_BYTES_MAX.into()
@@ -76,15 +76,6 @@ pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, Clo
             },
         },
     })
-}
-
-/// Bytes that follow the header.
-const fn payload_bytes(request: &Request, dialect: Dialect) -> u64 {
-    let has_payload = match dialect {
-        Dialect::Extended => request.flags & flag::PAYLOAD_LEN != 0,
-        Dialect::Simple | Dialect::Structured => request.command == command::WRITE,
-    };
-    if has_payload { request.length } else { 0 }
 }
 
 /// The flags that each command may carry; nothing for unknown commands.

@@ -19,7 +19,7 @@ use crate::align::AlignedBuffer;
 use crate::limits::{DISCARD_PIECE_BYTES, HEADER_BATCH_RUN, HEADERS_PER_RECEIVE_MAX, Limits};
 use crate::negotiation::Entry;
 use crate::output::Output;
-use crate::wire::{Dialect, REQUEST_HEADER_BYTES_MAX, Request, command};
+use crate::wire::{Agreement, Dialect, REQUEST_HEADER_BYTES_MAX, Request, command};
 
 /// Length of a block status filter with one context: an effect length and an id. This server has one context, so
 /// that a longer filter always names an unknown one or the same twice.
@@ -95,6 +95,13 @@ impl Transmission {
 
     pub(crate) const fn export(&self) -> &DeviceInfo {
         &self.export
+    }
+
+    pub(crate) const fn agreement(&self) -> Agreement {
+        Agreement {
+            dialect: self.terms.dialect,
+            allocation: self.terms.allocation,
+        }
     }
 
     const fn dialect(&self) -> Dialect {
@@ -315,14 +322,14 @@ impl Transmission {
         }
     }
 
-    /// The bytes of a request that has begun, if they are all that this knows beyond a new transmission with simple replies.
+    /// The bytes of a request that has begun, if they are all that this knows beyond a new transmission with its agreement.
     pub(crate) fn unfinished_request(&self) -> Option<Vec<u8>> {
         match &self.receiving {
-            _ if self.dialect() != Dialect::Simple || !self.is_idle() => None,
+            _ if !self.is_idle() => None,
             Receiving::Header => Some(self.partial[..self.partial_bytes].to_vec()),
             Receiving::Payload { write, head } => {
                 let mut bytes = BytesMut::new();
-                write.request.encode(Dialect::Simple, &mut bytes);
+                write.request.encode(self.dialect(), &mut bytes);
                 bytes.extend_from_slice(head.as_ref().map_or(&[], AlignedBuffer::arrived));
                 Some(bytes.into())
             }

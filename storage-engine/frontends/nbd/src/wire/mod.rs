@@ -21,7 +21,7 @@ pub use reply::{
     Chunk, encode_chunk_header, encode_error_chunk, encode_extent, encode_hole_chunk, encode_offset_data_header,
     encode_simple_reply, encode_status_header, extent_bytes,
 };
-pub use request::{Dialect, REQUEST_HEADER_BYTES_MAX, Request};
+pub use request::{Agreement, Dialect, REQUEST_HEADER_BYTES_MAX, Request};
 
 /// A message began with a number that is none of the protocol's: the two sides no longer agree where messages begin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::reader::Reader;
-use super::{BadMagic, EXTENDED_REQUEST_MAGIC, REQUEST_MAGIC};
+use super::{BadMagic, EXTENDED_REQUEST_MAGIC, REQUEST_MAGIC, command, command_flag};
 
 /// Which headers the two sides agreed on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -15,6 +15,15 @@ pub enum Dialect {
     Structured,
     /// Extended requests and replies (`NBD_OPT_EXTENDED_HEADERS`).
     Extended,
+}
+
+/// All that a negotiation settles about the transmission, apart from the export and TLS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Agreement {
+    /// The headers.
+    pub dialect: Dialect,
+    /// Whether `base:allocation` was selected.
+    pub allocation: bool,
 }
 
 /// Length of the longest request header in bytes.
@@ -88,6 +97,15 @@ impl Request {
             });
         }
         Ok(request)
+    }
+
+    /// Bytes that follow the header.
+    pub const fn payload_bytes(&self, dialect: Dialect) -> u64 {
+        let has_payload: bool = match dialect {
+            Dialect::Extended => self.flags & command_flag::PAYLOAD_LEN != 0,
+            Dialect::Simple | Dialect::Structured => self.command == command::WRITE,
+        };
+        if has_payload { self.length } else { 0 }
     }
 
     /// Encodes the header as a client does. A compact header has room for the low 32 bits of the length only.
