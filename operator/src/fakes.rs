@@ -9,6 +9,11 @@ use serde_json::{Value, json};
 /// A client that finds these objects by name, and lists them without regard to selectors.
 pub(crate) fn client(objects: Vec<Value>) -> Client {
     let server: Router = Router::new().fallback(move |uri: Uri| std::future::ready(answer(&objects, uri.path())));
+    client_of(server)
+}
+
+/// A client of any other server.
+pub(crate) fn client_of(server: Router) -> Client {
     Client::new(server, "default")
 }
 

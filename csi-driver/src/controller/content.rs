@@ -4,7 +4,7 @@ use std::fmt;
 
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
-use cairn_backup::claims::SAME_VOLUME_MODE;
+use cairn_backup::claims::{OF_NAMESPACE, SAME_VOLUME_MODE};
 use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, BackupPath, Manifest, claims};
 use tonic::{Code, Status};
@@ -62,6 +62,18 @@ pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status>
     Ok(())
 }
 
+/// Refuses a backup of another namespace than the one that its id demands.
+fn check_namespace(id: &str, manifest: &Manifest) -> Result<(), Status> {
+    match id.split_once(OF_NAMESPACE) {
+        Some((_, wanted))
+            if claims::stored(manifest).is_none_or(|[claim, _]| claim["metadata"]["namespace"] != wanted) =>
+        {
+            Err(Status::not_found(format!("namespace {wanted} has no such backup")))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl fmt::Display for Source {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.name)
@@ -82,6 +94,7 @@ impl Source {
             Some(Type::Snapshot(source)) => {
                 if let Some(path) = backups::path(&source.snapshot_id) {
                     let (id, manifest): (BackupId, Manifest) = service.backups.find(&path).await?;
+                    check_namespace(&source.snapshot_id, &manifest)?;
                     return Ok(Some(Self {
                         name: path.to_string(),
                         size_bytes: id.size_bytes,
@@ -90,7 +103,7 @@ impl Source {
                         key_name: of_backup(&manifest.subject).key_name,
                         sector_size: Some(SectorSize::of_spec(&of_backup(&manifest.subject))),
                         stays_block: claims::stored(&manifest)
-                            .filter(|_| source.snapshot_id.ends_with(SAME_VOLUME_MODE))
+                            .filter(|_| source.snapshot_id.contains(SAME_VOLUME_MODE))
                             .map(|[_, volume]| volume["spec"]["volumeMode"] == "Block"),
                         ..Self::default()
                     }));

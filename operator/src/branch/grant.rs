@@ -1,11 +1,25 @@
 //! What a source namespace has granted.
+//!
+//! A namespace's name may go to another team. So a grant's status records the UID that each name first had, before the grant is first
+//! used, and in any case seconds after both exist.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{Api, ListParams};
+use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::runtime::controller::Action;
+use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
+use serde_json::{Value, json};
 
+use crate::context::{Context, Error};
 use crate::crds::{VolumeBranch, VolumeGrant};
+
+/// How often the namespaces that a grant waits for are looked up in the cache.
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// An error that no retry cures.
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +28,49 @@ pub(super) struct Refusal(pub(super) String);
 
 pub(super) fn refuse<T>(why: impl Into<String>) -> Result<T> {
     Err(Refusal(why.into()).into())
+}
+
+/// Records the UIDs of the namespaces that are new to a grant, forgets those that it no longer names, and returns all.
+async fn bind(
+    client: &Client,
+    grant: &VolumeGrant,
+    uid_of: impl Fn(&str) -> Option<String>,
+) -> kube::Result<BTreeMap<String, String>> {
+    let old: BTreeMap<String, String> = grant.status.clone().unwrap_or_default().uids;
+    let first = |name: &String| Some((name.clone(), old.get(name).cloned().or_else(|| uid_of(name))?));
+    let new: BTreeMap<String, String> = grant.spec.to.iter().filter_map(first).collect();
+    if new != old {
+        let changes: BTreeMap<&String, Option<&String>> =
+            old.keys().chain(new.keys()).map(|name| (name, new.get(name))).collect();
+        let patch: Value =
+            json!({"metadata": {"resourceVersion": grant.resource_version()}, "status": {"uids": changes}});
+        Api::<VolumeGrant>::namespaced(client.clone(), &grant.namespace().unwrap_or_default())
+            .patch_status(&grant.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+            .await?;
+    }
+    Ok(new)
+}
+
+/// Binds grants to their namespaces, until it is dropped.
+pub(super) async fn run(context: Arc<Context>) {
+    let (namespaces, keep) = crate::volume::follow::<Namespace>(&context);
+    let grants = crate::decoding::control(context.watching.clone(), context, move |grant, context| {
+        reconcile(grant, context, namespaces.clone())
+    });
+    tokio::join!(keep, Box::pin(grants));
+}
+
+async fn reconcile(
+    grant: Arc<VolumeGrant>,
+    context: Arc<Context>,
+    namespaces: Store<Namespace>,
+) -> Result<Action, Error> {
+    let uid_of = |name: &str| namespaces.get(&ObjectRef::new(name))?.uid();
+    let bound: BTreeMap<String, String> = bind(&context.client, &grant, uid_of).await?;
+    Ok(match grant.spec.to.iter().all(|name| bound.contains_key(name)) {
+        true => Action::await_change(),
+        false => Action::requeue(PAUSE),
+    })
 }
 
 /// The names of the granted PVCs; `None` for all.
@@ -27,18 +84,21 @@ impl Granted {
         if from == to {
             return Ok(Self(None));
         }
-        let grants: Vec<VolumeGrant> = Api::namespaced(client.clone(), from)
+        let mut grants: Vec<VolumeGrant> = Api::namespaced(client.clone(), from)
             .list(&ListParams::default())
             .await?
             .items;
+        grants.retain(|grant| grant.spec.to.contains(&to));
         let (mut uid, mut condition): (String, String) = Default::default();
-        if grants
-            .iter()
-            .any(|grant| grant.spec.uids.is_some() && grant.spec.to.contains(&to))
-        {
+        if !grants.is_empty() {
             let namespace: Namespace = Api::all(client.clone()).get(&to).await?;
             uid = namespace.uid().unwrap_or_default();
-            condition = format!(" and {uid} in spec.uids");
+            condition =
+                format!(" and {uid} in spec.uids or status.uids: a namespace that was created again needs a new grant");
+        }
+        for grant in &mut grants {
+            let bound: BTreeMap<String, String> = bind(client, grant, |name| (name == to).then(|| uid.clone())).await?;
+            grant.status.get_or_insert_default().uids = bound;
         }
         match Self::of(grants, &to, &uid) {
             Self(Some(none)) if none.is_empty() => refuse(format!(
@@ -51,9 +111,12 @@ impl Granted {
     fn of(grants: Vec<VolumeGrant>, to: &str, uid: &str) -> Self {
         let has = |list: &[String], wanted: &str| list.iter().any(|own| own == wanted);
         let own = grants.into_iter().filter(|grant| {
-            grant.metadata.deletion_timestamp.is_none()
-                && has(&grant.spec.to, to)
-                && grant.spec.uids.as_ref().is_none_or(|uids| has(uids, uid))
+            let first: Option<&String> = grant.status.as_ref().and_then(|status| status.uids.get(to));
+            let is_meant: bool = match &grant.spec.uids {
+                Some(uids) => has(uids, uid),
+                None => grant.spec.allow_recreated || first.is_some_and(|first| first == uid),
+            };
+            grant.metadata.deletion_timestamp.is_none() && has(&grant.spec.to, to) && is_meant
         });
         Self(
             own.map(|grant| grant.spec.claims)
@@ -71,8 +134,6 @@ impl Granted {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
 
     #[test]
@@ -82,7 +143,9 @@ mod tests {
             json!({"to": ["qa", "dev"], "claims": ["a"]}),
             json!({"to": ["dev"], "claims": ["b", ""]}),
         ];
-        let grants: [VolumeGrant; 3] = specs.map(|spec| VolumeGrant::new("", serde_json::from_value(spec).unwrap()));
+        let status: Value = json!({"uids": {"qa": "1", "dev": "1", "de": "1"}});
+        let grants: [VolumeGrant; 3] =
+            specs.map(|spec| serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap());
         let covered = |to: &str| ["a", "b", "c", ""].map(|claim| Granted::of(grants.to_vec(), to, "1").covers(claim));
         assert_eq!(
             ["qa", "dev", "de"].map(covered),

@@ -2,11 +2,12 @@
 
 use anyhow::Result;
 use cairn_api::claims::BRANCH_PREFIX;
-use cairn_backup::claims::SAME_VOLUME_MODE;
+use cairn_backup::claims::{OF_NAMESPACE, SAME_VOLUME_MODE};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Client, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
 
+use crate::backup_owner::ScheduledName;
 use crate::binding::{self, SNAPSHOT_GROUP};
 use crate::claims::{DRIVER, create};
 use crate::crds::{BranchedVolume, VolumeBranch};
@@ -59,7 +60,10 @@ impl Imports {
         });
         // The mode may come from a `Backup`, which a tenant can write. A node must not mount what a tenant wrote to a raw volume.
         let condition: &str = branch.spec.backup.as_ref().map_or("", |_| SAME_VOLUME_MODE);
-        let handle: String = format!("{}{condition}", volume.handle);
+        let mut handle: String = format!("{}{condition}", volume.handle);
+        if ScheduledName::parse(&volume.handle).is_some_and(|name| name.is_weak()) && branch.spec.backup.is_some() {
+            handle.extend([OF_NAMESPACE, &branch.spec.from]);
+        }
         let content: Value = json!({
             "apiVersion": version, "kind": "VolumeSnapshotContent",
             "metadata": {"name": name, "labels": {LABEL: branch.uid()}, "annotations": {SOURCE: volume.source}},

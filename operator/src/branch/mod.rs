@@ -53,6 +53,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             Arc::clone(&context),
             reconcile
         )),
+        Box::pin(grant::run(Arc::clone(&context))),
         Box::pin(sweep::run(&context))
     );
 }

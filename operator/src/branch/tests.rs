@@ -22,6 +22,10 @@ fn grant(claims: &[&str]) -> Value {
     resource("VolumeGrant", "shop", "ci", &json!({"to": ["ci"], "claims": claims}))
 }
 
+fn namespace() -> Value {
+    fakes::namespace("ci", "1970-01-01T00:01:00Z")
+}
+
 /// The plan of a branch in a cluster with these objects, and with two PVCs in `shop` and one in `ci`.
 async fn plan(spec: &Value, mut objects: Vec<Value>) -> Result<Plan> {
     for (namespace, name, volume) in [
@@ -31,6 +35,7 @@ async fn plan(spec: &Value, mut objects: Vec<Value>) -> Result<Plan> {
     ] {
         objects.extend(bound_claim(namespace, name, volume));
     }
+    objects.push(namespace());
     let (client, branch): (Client, VolumeBranch) = (fakes::client(objects), serde_json::from_value(branch(spec))?);
     let granted: Granted = Granted::read(&client, &branch).await?;
     Plan::derive(&client, &branch, &granted, CLUSTER).await
@@ -49,8 +54,7 @@ async fn a_backup_object_gives_only_backups_of_its_own_namespace() {
     let restore = async |handle: &str| {
         let backup: Value = json!({"handle": handle, "sizeBytes": 4096, "damaged": false});
         let spec: Value = json!({"from": "ci", "backup": "b", "claimName": "new", "storageClassName": "cairn"});
-        let namespace: Value = fakes::namespace("ci", "1970-01-01T00:01:00Z");
-        plan(&spec, vec![namespace, resource("Backup", "ci", "b", &backup)]).await
+        plan(&spec, vec![resource("Backup", "ci", "b", &backup)]).await
     };
     let own: String = handle(CLUSTER, "ci", "deleted");
     assert_eq!(restore(&own).await.unwrap().volumes()[0].handle, own);
@@ -121,11 +125,22 @@ async fn an_import_ends_with_its_grant_whatever_the_status_says() {
         (vec![grant(&["log"])], false),
         (vec![], false),
     ] {
-        let client: Client = fakes::client([grants, vec![branch.clone()]].concat());
+        let client: Client = fakes::client([grants, vec![branch.clone(), namespace()]].concat());
         let needed: sweep::Needed = sweep::Needed::read(&client).await.unwrap();
         assert_eq!(
             needed.has_import(&serde_json::from_value(import.clone()).unwrap()),
             is_needed
         );
+    }
+}
+
+#[tokio::test]
+async fn a_grant_is_for_the_first_namespace_of_a_name() {
+    for (first, allows_recreated, refused) in [("ci", false, false), ("earlier", false, true), ("earlier", true, false)]
+    {
+        let mut grant: Value = grant(&["log"]);
+        grant["spec"]["allowRecreated"] = json!(allows_recreated);
+        grant["status"] = json!({"uids": {"ci": first}});
+        assert_eq!(is_refused(plan(&json!({"from": "shop"}), vec![grant]).await), refused);
     }
 }

@@ -1,5 +1,7 @@
 //! `VolumeBranch` asks for another namespace's data, and `VolumeGrant` allows that.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
@@ -14,25 +16,38 @@ use serde::{Deserialize, Serialize};
     namespaced,
     category = "cairn",
     derive = "PartialEq",
+    status = "VolumeGrantStatus",
     doc = "Lets other namespaces clone this one's PVCs, and restore its VolumeSnapshots and Backups.",
     printcolumn(name = "To", type_ = "string", json_path = ".spec.to")
 )]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeGrantSpec {
-    /// The namespaces that may, by their exact names.
+    /// The namespaces that may, by their exact names. A name means the first namespace that has it, not one that is created again.
     #[schemars(
         length(min = 1, max = 1000),
         inner(length(max = 63), regex(pattern = "^[a-z0-9][-a-z0-9]*$"))
     )]
     pub(crate) to: Vec<String>,
-    /// Only those of them that have one of these UIDs, so that a namespace which is created again has no access. Any UID, unless set.
+    /// The UIDs that those namespaces may have, instead of the first ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1000), inner(length(max = 63)))]
     pub(crate) uids: Option<Vec<String>>,
+    /// Also grants namespaces that are created again under those names, by whomever. It has no effect with uids.
+    #[serde(default)]
+    pub(crate) allow_recreated: bool,
     /// Only the PVCs of these names, with their snapshots and backups. All, unless set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1000))]
     pub(crate) claims: Option<Vec<String>>,
+}
+
+/// The observed state.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct VolumeGrantStatus {
+    /// For each name in spec.to, the UID of the first namespace that has had it.
+    #[serde(default)]
+    pub(crate) uids: BTreeMap<String, String>,
 }
 
 /// The source namespace, and at most one of claims, volumeSnapshot and backup.

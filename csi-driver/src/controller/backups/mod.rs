@@ -33,7 +33,7 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The backup that a snapshot's id names, if it is one's.
 pub(super) fn path(id: &str) -> Option<BackupPath> {
-    let handle: &str = id.strip_suffix(SAME_VOLUME_MODE).unwrap_or(id);
+    let handle: &str = id.split_once(SAME_VOLUME_MODE).map_or(id, |(handle, _)| handle);
     handle.parse().ok().filter(|path: &BackupPath| path.name.is_some())
 }
 

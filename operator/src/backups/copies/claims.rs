@@ -7,17 +7,20 @@ use cairn_api::control::Volume;
 use cairn_api::labels::CLAIM;
 use cairn_backup::Cluster;
 use cairn_backup::replication::{MANIFEST_NOTE, Round};
+use cairn_client::reports::copy_of;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
-use kube::ResourceExt as _;
-use kube::api::Api;
+use kube::api::{Api, Patch, PatchParams};
+use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::backups::pod::{Pod, blocking};
+use crate::binding;
 use crate::claims::{Claim, create, find, recreate};
+use crate::engines::thousandths;
+use crate::objects::text;
 
 /// The volumes of a round that no PVC of the namespace has.
-async fn unbound(pod: &Pod, namespace: &str, round: &Round) -> Result<BTreeMap<String, Volume>> {
-    let bound: Vec<Claim> = find(&pod.client, namespace, &Default::default()).await?;
+async fn unbound(pod: &Pod, bound: &[Claim], round: &Round) -> Result<BTreeMap<String, Volume>> {
     let mut volumes: BTreeMap<String, Volume> = BTreeMap::new();
     for (name, member) in &round.members {
         if member.shape.notes.contains_key(MANIFEST_NOTE) && bound.iter().all(|claim| claim.volume != *name) {
@@ -36,19 +39,77 @@ fn check_owner<'a>(mut volumes: impl Iterator<Item = &'a Volume>, uid: &str) -> 
     };
     volumes.find(is_foreign).map_or(Ok(()), |volume| {
         anyhow::bail!(
-            "no PVC is created, since volume {} belongs to an earlier namespace of this name: if that was the same team's, an \
+            "the copy is not this namespace's, since volume {} belongs to an earlier namespace of this name: if that was the same team's, an \
              administrator can bind a new PVC to its PersistentVolume",
             volume.name
         )
     })
 }
 
+async fn uid_of(pod: &Pod, namespace: &str) -> Result<String> {
+    let object: Namespace = Api::all(pod.client.clone()).get(namespace).await?;
+    Ok(object.uid().unwrap_or_default())
+}
+
+/// Refuses to run or change a copy that an earlier namespace of this name has left.
+pub(super) async fn check_members(pod: &Pod, namespace: &str, copy: String) -> Result<()> {
+    let cluster: Cluster = pod.cluster().await?;
+    let members: Vec<Volume> = blocking(move |_| {
+        let mut members: Vec<Volume> = Vec::new();
+        let is_member = |volume: &&Volume| copy_of(volume).and_then(|own| own.split('@').next()) == Some(&copy);
+        cluster.each_volume(|volume| members.extend(Some(volume).filter(is_member).cloned()))?;
+        Ok(members)
+    })
+    .await?;
+    check_owner(members.iter(), &uid_of(pod, namespace).await?)
+}
+
+/// Gives a standby's PVC the size to which its volume has grown. The capacity comes before the request, so that no resizer acts, and the
+/// PersistentVolume comes last, since it says what is done.
+async fn follow_size(client: &Client, namespace: &str, claim: &Claim, note: &str, size_bytes: u64) -> Result<()> {
+    let shown: &str = text(&claim.objects[1]["spec"]["capacity"]["storage"]);
+    if thousandths(shown).is_none_or(|shown| shown / 1000 >= size_bytes) {
+        return Ok(());
+    }
+    let [volume, wanted]: [Value; 2] = cairn_backup::claims::objects(
+        &serde_json::from_str(note)?,
+        (namespace, &claim.name),
+        &claim.volume,
+        size_bytes,
+    );
+    let (capacity, params): (Value, PatchParams) =
+        (json!({"capacity": volume["spec"]["capacity"]}), PatchParams::default());
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
+    let patched: PersistentVolumeClaim = claims
+        .patch_status(&claim.name, &params, &Patch::Merge(json!({"status": capacity})))
+        .await?;
+    let request: Value = json!({"spec": {"resources": wanted["spec"]["resources"]}});
+    match claims.patch(&claim.name, &params, &Patch::Merge(request)).await {
+        // Its class or a ResourceQuota forbids that. The capacity is true all the same.
+        Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {}
+        requested => drop(requested?),
+    }
+    if let Some(bound) = binding::volume_of(client, &patched).await? {
+        Api::<PersistentVolume>::all(client.clone())
+            .patch(&bound.name_any(), &params, &Patch::Merge(json!({"spec": capacity})))
+            .await?;
+    }
+    Ok(())
+}
+
 /// A PVC that was bound here once, and that somebody has deleted, is not created again.
 pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standby: bool) -> Result<()> {
-    let unbound: BTreeMap<String, Volume> = unbound(pod, namespace, round).await?;
+    let bound: Vec<Claim> = find(&pod.client, namespace, &Default::default()).await?;
+    for claim in bound.iter().filter(|_| is_standby) {
+        if let Some(member) = round.members.get(&claim.volume)
+            && let Some(note) = member.shape.notes.get(MANIFEST_NOTE)
+        {
+            follow_size(&pod.client, namespace, claim, note, member.id()?.size_bytes).await?;
+        }
+    }
+    let unbound: BTreeMap<String, Volume> = unbound(pod, &bound, round).await?;
     if !unbound.is_empty() {
-        let object: Namespace = Api::all(pod.client.clone()).get(namespace).await?;
-        check_owner(unbound.values(), &object.uid().unwrap_or_default())?;
+        check_owner(unbound.values(), &uid_of(pod, namespace).await?)?;
     }
     let mut problems: Vec<String> = Vec::new();
     for (volume, member) in &round.members {
@@ -95,6 +156,9 @@ pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standb
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
+    use axum::http::Uri;
+
     use super::*;
 
     #[test]
@@ -106,5 +170,24 @@ mod tests {
         assert!(check_owner(volumes.iter(), "old").is_ok());
         assert!(check_owner(volumes[..2].iter(), "new").is_ok());
         assert!(check_owner(volumes.iter(), "new").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_standbys_pvc_and_persistent_volume_get_the_size_of_a_larger_round() {
+        let (tell, told) = std::sync::mpsc::channel();
+        let server = Router::new().fallback(async move |uri: Uri, body: String| {
+            tell.send(body).unwrap();
+            crate::fakes::bound_claim("shop", "data", "v")[usize::from(uri.path().ends_with("/v"))].to_string()
+        });
+        let client = crate::fakes::client_of(server);
+        let claim = Claim {
+            name: "data".to_owned(),
+            objects: json!([{}, {"spec": {"capacity": {"storage": "1Mi"}}}]),
+            ..Claim::default()
+        };
+        for (size_bytes, patches) in [(1 << 20, 0), (2 << 20, 3)] {
+            follow_size(&client, "shop", &claim, "{}", size_bytes).await.unwrap();
+            assert_eq!(told.try_iter().filter(|body| body.contains("2048Ki")).count(), patches);
+        }
     }
 }

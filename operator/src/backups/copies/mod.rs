@@ -130,6 +130,7 @@ async fn reconcile(
         copy.spec.initial_role == InitialRole::Primary && status.role.is_empty(),
     );
     let Some((lane, _)) = running.as_ref().filter(|(lane, own)| lane.is_alive() && *own == setup) else {
+        claims::check_members(pod, &copy.namespace().unwrap_or_default(), name_of(copy)).await?;
         let (cluster, name, placement, folder): (Cluster, String, Placement, PathBuf) = (
             pod.cluster().await?,
             name_of(copy),

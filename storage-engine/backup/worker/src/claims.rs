@@ -10,6 +10,9 @@ use crate::create::KUBERNETES_LABEL;
 /// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
 pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
 
+/// After [`SAME_VOLUME_MODE`], and before a namespace: the driver restores the backup only if its PVC was in that namespace.
+pub const OF_NAMESPACE: &str = "&namespace=";
+
 /// The PVC and the PersistentVolume that were stored with a backup.
 pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
     let objects: [Value; 2] = serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()?;
