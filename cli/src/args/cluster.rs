@@ -30,7 +30,7 @@ pub enum ClusterCommand {
     /// automatically after the engines' `lost_after_s`. The command is refused while the node is reachable, and
     /// without --force if a volume has no quorum without it. A removed node that returns is used again, unless it was
     /// retired. The command also ends the notice about a node that was declared lost. Volumes in the bin
-    /// that have no quorum without the node are purged: undelete and salvage those that you need first.
+    /// count too, and stay there until they expire, also with --force.
     #[command(after_help = "Examples:
   cairn cluster remove node4
   cairn disk list                                    show the rebuild progress")]

@@ -117,7 +117,7 @@ pub enum VolumeCommand {
   cairn volume repair data --from offsite/data            from its newest backup
   cairn volume repair data --from offsite/data@monday")]
     Repair(VolumeRepairArgs),
-    /// Delete a volume; it stays in the bin for three days, unless it is encrypted or has another setting
+    /// Delete a volume; it stays in the bin for three days, unless it has another setting
     #[command(after_help = "Examples:
   cairn volume delete data
   cairn volume delete data --keep-snapshots     they can still be read and cloned
@@ -348,7 +348,7 @@ pub struct ReplicasArgs {
 pub struct DeleteArgs {
     /// The volume
     pub name: String,
-    /// Delete the volume even while it is attached; its client gets I/O errors
+    /// Delete the volume even while it is attached or bound to a PVC; its client gets I/O errors
     #[arg(long)]
     pub force: bool,
     /// Also delete the volume's snapshots; by default, a volume with snapshots is not deleted
@@ -360,10 +360,10 @@ pub struct DeleteArgs {
     /// Return as soon as the cluster has accepted the deletion
     #[arg(long)]
     pub no_wait: bool,
-    /// Delete it permanently, without the bin
+    /// Delete it permanently, without the bin; this erases an encrypted volume's key
     #[arg(long)]
     pub now: bool,
-    /// Move it to the bin even if it is encrypted; its key stays until it is purged
+    /// Move it to the bin even if its retention is 0
     #[arg(long, conflicts_with = "now")]
     pub bin: bool,
 }

@@ -161,6 +161,7 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
 pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Result<(), CliError> {
     let (volume, name) = args.snapshot.named()?;
     let request = control::DeleteSnapshotRequest {
+        check_loss: true,
         now: args.now,
         volume: volume.to_owned(),
         name: name.to_owned(),
@@ -169,7 +170,19 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     let deleted = context.engines.call(&what, async |client| {
         client.delete_snapshot(request.clone()).await.map(Response::into_inner)
     });
-    let until_unix_s: u64 = deleted.await.map_err(list_remedy)?.binned_until_unix_s;
+    let control::DeleteSnapshotReply {
+        binned_until_unix_s: until_unix_s,
+        warning,
+    } = deleted.await.map_err(|error| match error.reason {
+        Some(cairn_api::reason::Reason::NeedsForce) => CliError {
+            kind: Kind::Refused,
+            ..error.with_remedy("")
+        },
+        _ => list_remedy(error),
+    })?;
+    if !warning.is_empty() {
+        crate::output::remark(&format!("warning: {warning}"));
+    }
     if !args.no_wait {
         wait_until_gone(context, volume, name).await?;
     }

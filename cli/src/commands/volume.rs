@@ -292,6 +292,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         of_backups.clear();
     }
     let request = control::DeleteVolumeRequest {
+        check_loss: true,
         now: args.now,
         name: name.clone(),
         force: args.force,
@@ -327,12 +328,6 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
             delete_snapshots(context, name, of_backups).await?;
             return Err(list_volumes_remedy(error));
         }
-        Err(error) if error.reason == Some(Reason::HasSnapshots) => {
-            return Err(CliError {
-                kind: Kind::Refused,
-                ..error
-            });
-        }
         Err(error) => {
             let remedy = format!("disconnect its clients and `cairn volume detach {name}`, or delete it with --force");
             return Err(explain(context, error, name, args.force, &remedy).await);
@@ -353,6 +348,7 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
     for snapshot in of_backups {
         let doing: String = format!("volume '{name}' is deleted, but not its snapshot '{snapshot}'");
         let request = control::DeleteSnapshotRequest {
+            check_loss: true,
             now: true,
             volume: name.to_owned(),
             name: snapshot,
@@ -391,6 +387,13 @@ async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
 /// Says of a refused deletion or detachment whether force would help: if the volume is there, it is the volume's state that
 /// the engine minds, and that is what `--force` is for.
 async fn explain(context: &Context, error: CliError, name: &str, forced: bool, remedy: &str) -> CliError {
+    // These name another flag.
+    if error.reason == Some(Reason::HasSnapshots) || forced && error.reason == Some(Reason::NeedsForce) {
+        return CliError {
+            kind: Kind::Refused,
+            ..error
+        };
+    }
     if error.kind != Kind::Precondition || forced || context.volume(name).await.is_err() {
         return list_volumes_remedy(error);
     }

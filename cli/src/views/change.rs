@@ -12,8 +12,9 @@ use super::table::{Column, layout};
 use super::{View, non_empty, printable, span};
 
 /// Fields by which programs talk to each other, or that another field repeats. JSON output has them.
-const INTERNAL: [&str; 9] = [
+const INTERNAL: [&str; 10] = [
     "actor",
+    "check_loss",
     "check_room",
     "claim_manifest",
     "generation",

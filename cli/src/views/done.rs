@@ -25,9 +25,9 @@ impl View for DeletedView {
                 self.name
             )
         } else if self.complete {
-            format!("Deleted volume {}.", self.name)
+            format!("Deleted volume {}. This cannot be undone.", self.name)
         } else {
-            format!("Volume {} is being deleted.", self.name)
+            format!("Volume {} is being deleted. This cannot be undone.", self.name)
         }
     }
 }

@@ -180,9 +180,9 @@ impl View for SnapshotDeletedView {
                 "Deleted snapshot {name} of volume {volume}.\nIt is in the bin until {until}, unless its space is needed."
             )
         } else if *complete {
-            format!("Deleted snapshot {name} of volume {volume}.")
+            format!("Deleted snapshot {name} of volume {volume}. This cannot be undone.")
         } else {
-            format!("Snapshot {name} of volume {volume} is being deleted.")
+            format!("Snapshot {name} of volume {volume} is being deleted. This cannot be undone.")
         }
     }
 }

@@ -230,6 +230,14 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn request_bin_space(&self, _: Request<RequestBinSpaceRequest>) -> Answer<RequestBinSpaceReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn shed_replica(&self, _: Request<ShedReplicaRequest>) -> Answer<ShedReplicaReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn offer_donor(&self, _: Request<OfferDonorRequest>) -> Answer<OfferDonorReply> {
         Err(Status::unimplemented(""))
     }

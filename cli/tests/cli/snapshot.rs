@@ -58,7 +58,7 @@ data    monday    ready  2000-02-29 12:34:56Z  10 GiB  8 KiB      4 KiB
     assert_eq!(shown, expected);
     assert_eq!(
         cairn("snapshot delete data@monday").ok(),
-        "Deleted snapshot monday of volume data.\n"
+        "Deleted snapshot monday of volume data. This cannot be undone.\n"
     );
     assert!(fake.state().snapshots.is_empty());
 }

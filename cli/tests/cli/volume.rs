@@ -312,7 +312,7 @@ fn delete_of_an_attached_volume_needs_force() {
          try: disconnect its clients and `cairn volume detach v`, or delete it with --force\n"
     );
     let text = run(&format!("--engine {} volume delete v --force", fake.address)).ok();
-    assert_eq!(text, "Deleted volume v.\n");
+    assert_eq!(text, "Deleted volume v. This cannot be undone.\n");
     assert!(fake.state().volumes.is_empty());
 }
 

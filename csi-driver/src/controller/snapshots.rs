@@ -175,6 +175,7 @@ impl ControllerService {
             return Ok(());
         };
         let request = api::DeleteSnapshotRequest {
+            check_loss: false,
             now: Owner::of(&id.name).is_worker(),
             volume: id.volume.clone(),
             name: id.name.clone(),

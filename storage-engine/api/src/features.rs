@@ -65,6 +65,8 @@ pub enum Feature {
     Readers,
     /// Replicas compare themselves, and those that differ are set aside.
     Comparison,
+    /// Leaders report the writes that wait for the space of the bin, and a volume in it can lose single replicas.
+    BinOnDemand,
 }
 
 impl Feature {
@@ -90,7 +92,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
-            Self::Standing | Self::Readers | Self::Comparison => 14,
+            Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
         }
     }
 }

@@ -1,5 +1,22 @@
-//! What is purged from the bin: entries that have expired, that exceed a limit, or whose space a disk needs.
+//! What leaves the bin without being asked for, and why that is all.
 //!
+//! A deletion promises that it can be undone until it expires. Three things outweigh that promise:
+//! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
+//!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
+//!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
+//! - **The catalogue's limits**: [`VOLUMES_MAX`] and [`SNAPSHOTS_EACH_MAX`].
+//! - **A user's request**, with its flag.
+//!
+//! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
+//! whose only replica has nowhere to go holds up the removal of its disk.
+//!
+//! # Disk by disk
+//! A disk that needs space first *sheds* its replicas of deleted volumes that have another ([`give_way`]). That loses no data. The
+//! catalogue decides which replica is the last, so disks that act at once never shed them all. The volume keeps its replica count, and
+//! regrows only when it is undeleted: before that, it would take the space again. Then the disk purges what it cannot shed, which are
+//! last replicas, and snapshots, since all replicas of a volume have the same.
+//!
+//! # Whose entries go
 //! What is purged early is temporary, or else comes from the tenant that holds most. So one tenant's deletions do not end the retention
 //! of all others. Jobs that each have a namespace are many small tenants, though, among which any new deletion would hold most. So a
 //! tenant is spared while older entries outweigh its own.
@@ -8,11 +25,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::SNAPSHOTS_MAX;
 
 use crate::VolumeKey;
 use crate::catalogue::Catalogue;
+use crate::commands::bin::shed;
 use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
 
@@ -27,9 +45,6 @@ const GRACE_PART: u64 = 24;
 const BUSY_RATIO: u64 = 8;
 /// Deletions within this time are one accident, such as that of a namespace.
 const ACCIDENT_S: u64 = 600;
-/// A disk keeps this part of its capacity free of the bin, up to so many bytes.
-const HEADROOM_PART: u64 = 8;
-const HEADROOM_BYTES_MAX: u64 = 64 << 30;
 
 /// The meta leader's memory of since when entries have looked expired. A wall clock that is briefly wrong purges nothing.
 #[derive(Debug, Default)]
@@ -104,7 +119,7 @@ struct Share {
 
 /// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most, or if that is spared, of all.
 /// `entries` come oldest first, each with what it frees, in the unit of `wanted`.
-pub fn evict(
+pub(crate) fn evict(
     catalogue: &Catalogue,
     entries: impl IntoIterator<Item = ((Binned, Item), u64)>,
     mut wanted: u64,
@@ -165,7 +180,64 @@ fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a m
     }
 }
 
-/// How many bytes the bin has to give back on a disk.
-pub fn shortfall(capacity_bytes: u64, needed_bytes: u64) -> u64 {
-    (needed_bytes + (capacity_bytes / HEADROOM_PART).min(HEADROOM_BYTES_MAX)).saturating_sub(capacity_bytes)
+/// How the bin frees space on a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Eviction {
+    /// A volume loses its replica there, and can still be undeleted.
+    Shed(GroupId, ReplicaId),
+    /// An entry is deleted for good.
+    Purge(Binned, Item),
+}
+
+/// The replica on a disk that a volume in the bin can do without.
+pub fn spare_replica(catalogue: &Catalogue, group: GroupId, disk: DiskId) -> Option<ReplicaId> {
+    let replica: ReplicaId = catalogue
+        .volumes
+        .get(&group)?
+        .replicas
+        .iter()
+        .find(|own| own.disk == disk)?
+        .id;
+    shed(catalogue, group, replica).is_ok().then_some(replica)
+}
+
+/// Frees `wanted` blocks on a disk. `held` has the entries oldest first, each with its blocks there. Of a volume that exists only for the
+/// bin, it has one entry with all blocks.
+pub fn give_way(
+    catalogue: &Catalogue,
+    disk: DiskId,
+    held: impl IntoIterator<Item = ((Binned, Item), u64)>,
+    wanted: u64,
+) -> Vec<Eviction> {
+    let spare = |item: &Item| Some(Eviction::Shed(item.group, spare_replica(catalogue, item.group, disk)?));
+    let (replicated, last): (Vec<_>, Vec<_>) = held
+        .into_iter()
+        .filter(|(_, blocks)| *blocks > 0)
+        .partition(|((_, item), _)| spare(item).is_some());
+    let left: u64 = wanted.saturating_sub(replicated.iter().map(|(_, blocks)| blocks).sum());
+    let mut evictions: Vec<Eviction> = evict(catalogue, replicated, wanted)
+        .iter()
+        .filter_map(|(_, item)| spare(item))
+        .collect();
+    for entry @ (_, item) in evict(catalogue, last, left) {
+        let purged = catalogue
+            .bin_of(item.group)
+            .filter(|own| *own == entry || catalogue.is_only_binned(item.group));
+        evictions.extend(purged.map(|(binned, item)| Eviction::Purge(binned, item)));
+    }
+    evictions
+}
+
+/// The disks on which the bin may have data, each with the time of its last deletion.
+pub fn last_deletions(catalogue: &Catalogue) -> BTreeMap<DiskId, u64> {
+    let mut disks: BTreeMap<DiskId, u64> = BTreeMap::new();
+    for (binned, item) in catalogue.bin() {
+        let members = catalogue.volumes.get(&item.group).into_iter().flat_map(|volume| {
+            volume
+                .members_and_coming()
+                .chain(volume.member_changes.removed.iter().copied())
+        });
+        disks.extend(members.map(|member| (member.disk, binned.deleted_unix_s)));
+    }
+    disks
 }

@@ -177,6 +177,7 @@ fn decide_on_undo(catalogue: &Catalogue, command: &UndoCommand) -> Decision {
             Some(id) => bin::undelete_snapshot(catalogue, item.group, id, name),
         },
         UndoCommand::Purge(item, deleted_unix_s) => bin::purge(catalogue, *item, *deleted_unix_s),
+        UndoCommand::Shed(group, replica) => bin::shed(catalogue, *group, *replica),
         UndoCommand::Protect(group, change) => history::protect(catalogue, *group, change),
         UndoCommand::Keep(group, point) => history::keep(catalogue, *group, *point),
         UndoCommand::Frozen(group, id) => Ok((Outcome::Done, snapshots::mark_frozen(catalogue, *group, *id))),

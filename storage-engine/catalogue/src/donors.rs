@@ -47,6 +47,10 @@ pub fn is_fenced(volume: &VolumeRecord, status: &GroupStatus) -> bool {
 
 /// Decides on a donor of `volume`, by what the volume's leader reports.
 pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Option<&ReplicaReport>) -> Verdict {
+    // It was shed, and something waits for its space.
+    if view.is_only_binned(volume.group) && !donor.is_fenced && volume.shape().data < volume.replicas_wanted() {
+        return Verdict::Drop;
+    }
     let Some(leader) = leader else {
         // The volume may need it more than ever. Only a person's request to remove the disk overrides that.
         return if view.is_leaving(donor.disk) {

@@ -69,7 +69,7 @@ pub struct DiskLoad {
     pub planned: usize,
     /// Those that are about to go.
     pub leaving: usize,
-    /// The sizes of the planned ones, apart from witnesses.
+    /// The sizes of the planned ones, apart from witnesses and deleted volumes, which cannot grow.
     pub promised_bytes: i128,
     /// Those of them that are their volume's first.
     pub firsts: usize,
@@ -147,7 +147,8 @@ impl Record for VolumeRecord {
             if !leaves {
                 add(&mut load.planned, true);
                 add(&mut load.firsts, place == 0);
-                load.promised_bytes += i128::from(times) * i128::from(self.size_bytes) * i128::from(!is_witness);
+                load.promised_bytes +=
+                    i128::from(times) * i128::from(self.size_bytes) * i128::from(!is_witness && !self.hidden);
                 for &(goes, other, _) in &disks {
                     add(load.partners.entry(other).or_default(), !goes && other != disk);
                 }

@@ -1,6 +1,6 @@
 //! The records and commands of the bin, recovery points and reverts (`docs/internals/undo.md`).
 
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 
 use crate::wire::{RevertRecord, RevertStage, RevisionChange, Rewrite};
 
@@ -75,6 +75,8 @@ pub enum UndoCommand {
     Undelete(Item, String),
     /// Deletes it for good, if it is in the bin since this time.
     Purge(Item, u64),
+    /// Removes a replica of a volume in the bin, which keeps its replica count. It needs version 14 of the rules.
+    Shed(GroupId, ReplicaId),
     /// Changes a volume's protection.
     Protect(GroupId, Protection),
     /// Asks for a recovery point to become a snapshot.

@@ -22,7 +22,7 @@ pub const RESTORE: &str = "RestoreVolume";
 pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub const CALLS: [(&str, Nature); 100] = [
+pub const CALLS: [(&str, Nature); 102] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
@@ -100,6 +100,7 @@ pub const CALLS: [(&str, Nature); 100] = [
     ("ReportSilence", Internal),
     ("ReportSnapshot", Internal),
     ("ReportWhole", Internal),
+    ("RequestBinSpace", Internal),
     ("ResizeVolume", Changes(&[CsiController])),
     (RESTORE, Changes(&[CsiController])),
     ("ReturnNode", Changes(&[Operator])),
@@ -114,6 +115,7 @@ pub const CALLS: [(&str, Nature); 100] = [
     ("SetReplicas", Changes(&[Operator, CsiController])),
     ("SetTerms", Changes(&[Operator, CsiController])),
     ("ShareVolume", Changes(&[CsiController, CsiNode])),
+    ("ShedReplica", Internal),
     ("SleepVolume", Changes(&[CsiController])),
     ("TakeOver", Internal),
     ("Undelete", Changes(&[])),

@@ -18,7 +18,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::access::Gate;
-use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::control::takeover;
 use crate::control::{ControlService, differences, scrub, verify};
@@ -418,12 +417,7 @@ fn spawn(
     let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels, forwarded))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let log = engine
-        .config
-        .audit
-        .as_ref()
-        .map(|config| Arc::new(AuditLog::new(config)));
-    let service = Gate::new(service, log, REQUEST_BYTES_MAX);
+    let service = Gate::new(service, engine.audit.clone(), REQUEST_BYTES_MAX);
     if let Some((listener, _)) = listeners.control_socket {
         // It ends with the process: whoever asks here lives on the same machine.
         let served = control_server()

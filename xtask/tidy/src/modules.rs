@@ -51,7 +51,6 @@ const CATALOGUE_ROWS: Rows = &[
     &["divergence", "group", "indices"],
     &["catalogue"],
     &[
-        "bin",
         "change",
         "command",
         "duties",
@@ -65,7 +64,7 @@ const CATALOGUE_ROWS: Rows = &[
     &["codec", "limits", "observation", "quota"],
     &["layout", "quorum", "redundancy"],
     &["commands", "compaction", "placement"],
-    &["decide"],
+    &["bin", "decide"],
     &["donors", "planner", "salvage", "samples"],
     &["lib"],
 ];

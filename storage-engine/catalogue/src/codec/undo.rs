@@ -1,6 +1,6 @@
 //! Protobuf encoding of [`UndoCommand`] and its records.
 
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 
 use super::wire::undo::Kind;
 use super::{CodecError, wire};
@@ -100,6 +100,10 @@ pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
             unix_s,
             ..of(Kind::Purge, item.group, item.snapshot)
         },
+        UndoCommand::Shed(group, replica) => wire::Undo {
+            replica: replica.get(),
+            ..of(Kind::Shed, group, None)
+        },
         UndoCommand::Protect(group, change) => wire::Undo {
             protection: protection_to_wire(change),
             ..of(Kind::Protect, group, None)
@@ -144,6 +148,7 @@ pub(super) fn command_from_wire(message: wire::Undo) -> Result<UndoCommand, Code
             with_snapshots: message.with_snapshots,
         },
         Kind::Undelete => UndoCommand::Undelete(item, message.name),
+        Kind::Shed => UndoCommand::Shed(item.group, ReplicaId(message.replica)),
         Kind::Purge => UndoCommand::Purge(item, message.unix_s),
         Kind::Protect => UndoCommand::Protect(item.group, protection_from_wire(message.protection)),
         Kind::Keep => UndoCommand::Keep(item.group, snapshot?),

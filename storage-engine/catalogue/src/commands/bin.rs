@@ -2,8 +2,9 @@
 //!
 //! What is in the bin is hidden, and is one more reason for which [`deletion`] retains a hidden record. Purging only removes that reason.
 
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::labels::{COPY_LEASE, ORPHANED};
+use cairn_core::event::Member;
 
 use super::settings::living;
 use super::{deletion, encryption, snapshots};
@@ -12,6 +13,7 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::limits::{check_snapshot_name, check_volume};
 use crate::mutation::mutated;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::shape::WITNESS_COUNT;
 use crate::undo::{Binned, Item};
 
 /// Only a complete snapshot goes to the bin. Any other is released.
@@ -169,4 +171,33 @@ pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> D
         .chain([Change::Volume(volume)])
         .collect();
     Ok((Outcome::Done, deletion::release(catalogue, changes)))
+}
+
+/// Replicas on lost disks go too, and so does a witness that would stand beside a single replica: the rest could not commit without them.
+pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Decision {
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    let (members, changes) = (volume.members(), &volume.member_changes);
+    let (mut going, staying): (Vec<Member>, Vec<Member>) = members
+        .iter()
+        .filter(|member| !changes.is_leaving(member.replica))
+        .partition(|member| member.replica == replica || catalogue.is_given_up(member.disk));
+    let copies: usize = staying.iter().filter(|member| !member.is_witness()).count();
+    let is_settled: bool = changes.moves.is_empty() && changes.set_aside.is_empty() && !changes.is_salvaging();
+    if !catalogue.is_only_binned(group) || !is_settled || copies == 0 || going.iter().all(|own| own.replica != replica)
+    {
+        return Err(Refusal::Precondition(format!(
+            "volume '{}' cannot spare replica {replica}",
+            volume.name
+        )));
+    }
+    going.extend(
+        staying
+            .iter()
+            .filter(|member| member.is_witness() && copies < WITNESS_COUNT),
+    );
+    volume.policy.replicas = u32::try_from(volume.replicas_wanted()).ok();
+    for member in going {
+        volume.member_changes.dismiss(&members, member);
+    }
+    Ok((Outcome::Done, vec![Change::Volume(volume)]))
 }

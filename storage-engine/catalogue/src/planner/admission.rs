@@ -187,6 +187,11 @@ pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> 
     Ok(drained)
 }
 
+/// Whether it is a volume in the bin that needs no other place for a replica, since it has more than one.
+fn can_shed(catalogue: &Catalogue, group: &Group<'_>) -> bool {
+    catalogue.is_only_binned(group.id) && Shape::of(&group.members).data > 1
+}
+
 /// What would become of each replica that has to leave a drained node first.
 pub(super) fn evacuation(
     drained: &Catalogue,
@@ -197,7 +202,7 @@ pub(super) fn evacuation(
     let mut results: Vec<(GroupId, Result<Option<NodeId>, String>)> = Vec::new();
     for group in drained
         .groups()
-        .filter(|group| group.is_on(node) && !drained.is_only_binned(group.id))
+        .filter(|group| group.is_on(node) && !can_shed(drained, group))
     {
         let fates = forecast::play(&mut targets, &group, |_| true).into_iter();
         for fate in fates.filter(|fate| fate.member.node == node && fate.need <= Need::Drain) {
@@ -235,10 +240,15 @@ fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<()
     let mut targets: Targets<'_> = forecast::promised(changed, seen, |group| group.all().any(is_there));
     for group in changed
         .groups()
-        .filter(|group| group.all().any(is_there) && !changed.is_only_binned(group.id))
+        .filter(|group| group.all().any(is_there) && !can_shed(changed, group))
     {
+        let least: Need = if changed.is_only_binned(group.id) {
+            Need::Remove
+        } else {
+            Need::Pool
+        };
         for fate in forecast::play(&mut targets, &group, |_| true) {
-            if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= Need::Pool, &fate.successor) {
+            if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= least, &fate.successor) {
                 return Err(needs::unmet(changed, group.id, fate.need, &fate.member, why));
             }
         }

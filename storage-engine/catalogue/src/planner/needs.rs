@@ -20,9 +20,9 @@ use cairn_core::event::Member;
 
 use super::targets::Targets;
 use super::{Planner, Proposal, counts, meta, obstacles};
+use crate::bin::spare_replica;
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
-use crate::former::Fate;
 use crate::indices::VolumeKey;
 use crate::layout;
 use crate::shape::{Shape, WITNESS_COUNT};
@@ -131,7 +131,7 @@ pub(super) fn is_any(catalogue: &Catalogue) -> bool {
                     .volume
                     .is_some_and(|volume| volume.policy.pool.is_some() || volume.policy.home.is_some());
                 is_sent
-                    || counts::unmet(&group).is_some()
+                    || counts::unmet(&group).is_some() && !catalogue.is_only_binned(group.id)
                     || group.changes.is_under_way()
                     || group
                         .members
@@ -217,29 +217,17 @@ fn lacks_place<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member:
         && place_for(targets, group, need, member).is_err()
 }
 
-/// Whether a volume in the bin is lost, or is all that keeps a disk from being taken out. While volumes in use wait there too, another
-/// node is still to come.
-fn is_in_the_way<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> bool {
-    let catalogue: &Catalogue = targets.catalogue;
-    // A node that was lost by a timeout may return.
-    let is_removed = |own: &&Member| {
-        catalogue.is_given_up(own.disk)
-            && catalogue
-                .former_nodes()
-                .any(|former| former.id == own.node && former.fate != Fate::Lost)
-    };
-    match need {
-        Need::Lost => {
-            !targets.seen.has_quorum(group) && group.members.iter().filter(is_removed).count() * 2 > group.members.len()
-        }
-        Need::Retire | Need::Remove => {
-            place_for(targets, group, need, member).is_err()
-                && catalogue
-                    .groups_on(member.disk)
-                    .all(|other| catalogue.is_only_binned(other))
-        }
-        _ => false,
-    }
+/// The command that sheds a replica of a volume in the bin, if that is all that keeps a disk from being taken out. While volumes in use
+/// wait there too, another node is still to come.
+fn shedding(catalogue: &Catalogue, group: GroupId, member: &Member) -> Option<Proposal> {
+    let is_last: bool = catalogue
+        .groups_on(member.disk)
+        .all(|other| catalogue.is_only_binned(other));
+    let shed: UndoCommand = UndoCommand::Shed(group, spare_replica(catalogue, group, member.disk).filter(|_| is_last)?);
+    Some((
+        Command::Undo(shed),
+        "a replica of a volume in the bin has to move, and cannot",
+    ))
 }
 
 /// Whether the replica shares its node, which a disk replacement allows for want of others, or breaks a strict spread.
@@ -291,9 +279,18 @@ pub(super) fn place_for<'a>(
 /// Says that a need cannot be met.
 pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &Member, why: &str) -> String {
     let (name, node) = (catalogue.group_name(group), catalogue.node_name(member.node));
+    let purge: Option<String> = (catalogue.volumes.get(&group))
+        .filter(|_| catalogue.is_only_binned(group))
+        .map(|volume| {
+            format!(
+                "; the volume is in the bin, and `cairn bin empty {}` purges it",
+                volume.name
+            )
+        });
     format!(
-        "the replica of {name} on {node} has to move, since {}, but {why}",
-        need.reason()
+        "the replica of {name} on {node} has to move, since {}, but {why}{}",
+        need.reason(),
+        purge.unwrap_or_default()
     )
 }
 
@@ -343,9 +340,6 @@ impl Planner {
             proposals.extend(self.meet_first(targets, &group, needs));
         }
         self.findings.obstacles = obstacles::find(targets, self.findings.waiting.keys().copied());
-        self.findings
-            .waiting
-            .retain(|group, _| !catalogue.is_only_binned(*group));
         proposals
     }
 
@@ -365,15 +359,9 @@ impl Planner {
                     self.findings.waiting.remove(&group.id);
                     return commands.into_iter().map(|command| (command, need.reason())).collect();
                 }
-                Err(_) if catalogue.is_only_binned(group.id) => {
-                    if is_in_the_way(targets, group, need, &member) {
-                        let purges = catalogue
-                            .bin_of(group.id)
-                            .map(|(binned, item)| UndoCommand::Purge(item, binned.deleted_unix_s));
-                        return purges
-                            .map(|purge| (Command::Undo(purge), "a volume in the bin has to move, and cannot"))
-                            .collect();
-                    }
+                Err(_) if catalogue.is_only_binned(group.id) && !matches!(need, Need::Retire | Need::Remove) => {}
+                Err(_) if spare_replica(catalogue, group.id, member.disk).is_some() => {
+                    return Vec::from_iter(shedding(catalogue, group.id, &member));
                 }
                 Err(why) => {
                     let text: String = unmet(catalogue, group.id, need, &member, &why);
@@ -394,7 +382,11 @@ impl Planner {
         group: &Group<'a>,
         needs: &[(Need, Member)],
     ) -> Option<Proposal> {
-        if group.changes.is_under_way() || !targets.seen.without_placement.is_empty() {
+        // A volume in the bin may have shed replicas, and gets them back when it is undeleted.
+        if group.changes.is_under_way()
+            || !targets.seen.without_placement.is_empty()
+            || targets.catalogue.is_only_binned(group.id)
+        {
             return None;
         }
         let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {
@@ -423,7 +415,7 @@ impl Planner {
 
     /// Reports a move that will not end, and that the planner does not cancel.
     fn note_stuck(&mut self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) {
-        for own in &group.changes.moves {
+        for own in (group.changes.moves.iter()).filter(|_| !targets.catalogue.is_only_binned(group.id)) {
             let Some(why) = self.why_stuck(targets, group, &own.joining, now) else {
                 continue;
             };

@@ -18,7 +18,7 @@ fn walked_load(catalogue: &Catalogue, disk: DiskId) -> DiskLoad {
         for (place, _) in group.planned().enumerate().filter(|(_, own)| own.disk == disk) {
             load.planned += 1;
             load.firsts += usize::from(place == 0);
-            load.promised_bytes += i128::from(volume.size_bytes);
+            load.promised_bytes += i128::from(volume.size_bytes) * i128::from(!volume.hidden);
             group
                 .planned()
                 .filter(|other| other.disk != disk)

@@ -54,6 +54,7 @@ use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::ledger::Ledger;
 use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
+use crate::disk::space::shortages::BinWaiters;
 use crate::disk::tallies::Tallies;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
 use crate::log::{FrameRead, LogWriter, SegmentEpoch};
@@ -289,6 +290,7 @@ pub(crate) struct DiskContext {
     reading_for: BTreeMap<DiskId, usize>,
 
     pub(crate) tallies: Tallies,
+    pub(crate) bin_waiters: BinWaiters,
 }
 
 /// What [`Effect::Send`] counts for in the bound of a link: the same sum in the core and in its driver.
@@ -333,6 +335,7 @@ impl DiskContext {
             checkpoint_needs: CheckpointNeeds::default(),
             mailbox: Mailbox::default(),
             tallies: Tallies::default(),
+            bin_waiters: BinWaiters::default(),
             repairs: Repairs::new(now),
             lost: LostList::default(),
             catch_up: Pace::default(),

@@ -18,7 +18,7 @@ mod row;
 mod space;
 mod write_barrier;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub use self::rebuild::{Backlog, RebuildLimit};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
 pub use self::row::{Row, Rows};
-pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
+pub use self::space::{BIN_WAIT, CheckpointReport, CollectionReport, Shortages, SpaceStatus, Waiter};
 pub use self::write_barrier::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep};
 pub use cairn_format::base::Base;
 pub use cairn_format::member::{Member, MemberChange, MemberKind, Salvage};
@@ -313,6 +313,9 @@ pub enum Command {
     Checkpoint,
     /// What the disk's space is used for.
     Space,
+    /// Names the cluster's disks that have data in the bin, each with the time of its last deletion, and asks what has found no capacity
+    /// on them since the last time.
+    TakeShortages(Arc<BTreeMap<DiskId, u64>>),
     /// A digest of a volume's contents, equal on replicas that hold the same; takes time in proportion to the volume.
     Digest(GroupId),
 }
@@ -376,6 +379,8 @@ pub enum CommandReply {
     Scrub(ScrubStatus),
     /// What the disk's space is used for.
     Space(SpaceStatus),
+    /// What waits for the space of the bin.
+    Shortages(Shortages),
 }
 
 /// What may be asked of the scrubbing of a disk.

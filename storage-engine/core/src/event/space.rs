@@ -1,5 +1,9 @@
 //! Reports on a disk's space.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::BLOCK_BYTES;
 
 /// What the segments of a disk are used for, and how much of what they hold is alive.
@@ -64,6 +68,29 @@ impl SpaceStatus {
     pub const fn capacity_bytes(&self) -> u64 {
         self.capacity_blocks * BLOCK_BYTES
     }
+}
+
+/// No write fails sooner for a disk on which the bin has data, neither after it began to wait nor after the last deletion there.
+pub const BIN_WAIT: Duration = Duration::from_secs(10);
+
+/// What can wait for a disk's capacity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Waiter {
+    /// A write of a client, a revert, a restore or a flattening, in a group that is led here. The disk may be a follower's.
+    Write,
+    /// A replica on this disk that is rebuilt, or catches up.
+    CatchUp,
+}
+
+/// What has found no capacity on disks with data in the bin.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Shortages {
+    /// The most blocks that each has needed at once.
+    pub blocks: BTreeMap<(DiskId, GroupId, Waiter), u64>,
+    /// A write may take one of so many shares of this disk's free capacity.
+    pub shares: u64,
+    /// Free blocks of this disk that are in no share.
+    pub margin_blocks: u64,
 }
 
 /// What a checkpoint came to, for those who count.

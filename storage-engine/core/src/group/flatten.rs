@@ -210,9 +210,12 @@ impl Group {
         }
         let needed = plan.crcs.len() as u64;
         let has_room = |room: Room| room.room_blocks >= needed;
+        if !self.all_have(context, has_room) {
+            self.ask_bin(context, needed);
+            return false;
+        }
         plan.crcs.is_empty()
-            || (self.all_have(context, has_room)
-                && !self.spares_witness(context, false)
+            || (!self.spares_witness(context, false)
                 && !context.is_log_full(self.spec.group)
                 && self.claim_free(context, needed))
     }

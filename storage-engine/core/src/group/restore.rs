@@ -243,8 +243,8 @@ impl Group {
         let Some(last) = needed.pop() else {
             return Ok(Some(GatewayResult::Done));
         };
-        if !self.all_have(context, |room| room.room_blocks >= blocks) {
-            return Ok(Some(GatewayResult::Failed(BlockError::NoSpace)));
+        if let Some(refusal) = self.refuse_restore(context, blocks) {
+            return Ok(Some(refusal));
         }
         if !self.claim_free(context, blocks)
             || !needed

@@ -295,6 +295,7 @@ impl Running {
                 CommandReply::Done
             }
             Command::Space => CommandReply::Space(self.context.space_status()),
+            Command::TakeShortages(deletions) => CommandReply::Shortages(self.context.take_shortages(deletions)),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),
             Command::Scrub(request) => {
                 self.scrub.ask(&mut self.context, &self.groups, *request);

@@ -1,7 +1,8 @@
 //! The audit log: one JSON line for each mutating call of the control API, with the caller, the request and the result.
 //!
 //! The engine that received the call writes the line. Calls between engines that follow from it are not logged again. A call is logged even
-//! if its caller disconnected before the end, because it may have taken effect.
+//! if its caller disconnected before the end, because it may have taken effect. What an engine takes from the bin
+//! unasked has a line too, in the form of a call.
 
 mod calls;
 mod file;
@@ -20,6 +21,9 @@ pub(crate) use read::newest;
 
 /// How long a call waits for its line to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The call in the line for an entry of the bin that has expired.
+pub(crate) const PURGE_EXPIRED: &str = "PurgeExpired";
 
 /// Where the audit log is, and how much of it is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,6 +51,13 @@ impl AuditLog {
             file: Arc::new(Mutex::new(file)),
             worker: FileWorker::start(),
         }
+    }
+
+    /// Logs what this engine has done of its own accord.
+    pub(crate) fn record(self: &Arc<Self>, call: &str, what: Value) {
+        let mut entry: Entry = Entry::new(Arc::clone(self), call.to_owned(), json!({"identity": "cairn"}));
+        entry.asked = Some(what);
+        entry.end(None);
     }
 
     /// A line that cannot be written must not keep anybody from mending the disk that it cannot be written to.

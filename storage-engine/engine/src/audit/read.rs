@@ -110,7 +110,7 @@ fn is_routine(line: &Value) -> bool {
         "ScrubDisk" => lacks("action"),
         "UpdateVolume" => (lacks("strict_spread") && lacks("settings")) || !lacks("standby_token"),
         "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),
-        "CreatePoint" | "ReportBackups" | "ReportProblems" | "LeaveCopy" => true,
+        "CreatePoint" | "ReportBackups" | "ReportProblems" | "LeaveCopy" | super::PURGE_EXPIRED => true,
         _ => false,
     };
     is_usual

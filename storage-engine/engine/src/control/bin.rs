@@ -9,6 +9,7 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
+use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Content, Operation};
 use cairn_catalogue::{
@@ -19,7 +20,7 @@ use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
 use super::admission::Trial;
-use super::{attach, settings, sharing, update};
+use super::{attach, overcommit, settings, sharing, update};
 use crate::clock::now_unix_s;
 use crate::peers::convert::recode;
 use crate::peers::purge::{entry, item};
@@ -46,20 +47,32 @@ fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, sec
         .filter(|_| seconds > 0 && !volume.deleting && volume.has_majority() && is_complete)
 }
 
+/// How long the volume and its snapshots stay. With 0, somebody has asked for deletions to be permanent.
+pub(super) fn retention_s(engine: &Engine, volume: &VolumeRecord) -> u64 {
+    volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s)
+}
+
 /// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
 pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool) -> Option<Binned> {
-    let default: u64 = if volume.encryption.is_some() {
-        0
-    } else {
-        engine.config.bin_retention_s
-    };
-    stay_for(
-        catalogue,
-        volume,
-        is_snapshot,
-        volume.policy.protection.bin_s.unwrap_or(default),
-    )
-    .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
+    stay_for(catalogue, volume, is_snapshot, retention_s(engine, volume))
+        .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
+}
+
+/// Refuses a deletion that the bin cannot take.
+pub(super) fn irreversible(why: &str) -> Status {
+    Reason::NeedsForce.refusal(format!(
+        "{why}, so the deletion could not be undone: add --now to delete it permanently"
+    ))
+}
+
+/// What these volumes count for in the overcommit limits of their pools.
+fn provisioned<'a>(catalogue: &Catalogue, volumes: impl Iterator<Item = &'a VolumeRecord>) -> BTreeMap<String, u64> {
+    let mut pools: BTreeMap<String, u64> = BTreeMap::new();
+    for volume in volumes {
+        *pools.entry(catalogue.pool_of(volume).to_owned()).or_default() +=
+            volume.size_bytes * volume.replicas_wanted() as u64;
+    }
+    pools
 }
 
 /// For a volume that must not be deleted otherwise.
@@ -112,6 +125,15 @@ pub(super) async fn undelete_all(
     request: api::UndeleteVolumesRequest,
 ) -> Result<api::UndeleteReply, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let sum = |ids: &[u64], is_hidden: bool| {
+        let volumes = ids.iter().filter_map(|id| catalogue.volumes.get(&GroupId(*id)));
+        provisioned(&catalogue, volumes.filter(|volume| volume.hidden == is_hidden))
+    };
+    let replaced: BTreeMap<String, u64> = sum(&request.replaced_ids, false);
+    for (pool, bytes) in sum(&request.volume_ids, true) {
+        let more: u64 = bytes.saturating_sub(replaced.get(&pool).copied().unwrap_or(0));
+        drop(overcommit::admit(engine, |_| Some((pool, more))).await?);
+    }
     let mut volumes: Vec<api::UndeleteRequest> = Vec::new();
     let mut trial: Trial = Trial::new(&catalogue);
     for id in request.replaced_ids {
@@ -166,6 +188,9 @@ pub(super) async fn undelete(
         tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
     }
     let item: Item = item(request.volume_id, request.snapshot_id);
+    // Several volumes have been admitted as a whole.
+    let returning = found.filter(|own| own.binned.is_some() && item.snapshot.is_none() && actor != api::Actor::Cairn);
+    let _admitted = overcommit::admit(engine, |view| provisioned(view, returning.into_iter()).pop_first()).await?;
     let mut command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
     if actor == api::Actor::Cairn && feature_gates::are_known(engine, &catalogue, Feature::Spec) {
         command = Command::Exempt(command.into());

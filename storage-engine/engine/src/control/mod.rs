@@ -615,6 +615,19 @@ impl Control for ControlService {
         lost::mark(&self.engine, request).await
     }
 
+    async fn request_bin_space(
+        &self,
+        request: Request<api::RequestBinSpaceRequest>,
+    ) -> Reply<api::RequestBinSpaceReply> {
+        purge::note_request(&self.engine, request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn shed_replica(&self, request: Request<api::ShedReplicaRequest>) -> Reply<api::ShedReplicaReply> {
+        purge::shed_replica(&self.engine, request).await
+    }
+
     async fn offer_donor(&self, request: Request<api::OfferDonorRequest>) -> Reply<api::OfferDonorReply> {
         repairs::take_offer(&self.engine, request.get_ref())
             .await

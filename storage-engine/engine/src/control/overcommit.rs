@@ -1,6 +1,7 @@
 //! The overcommit limit: the sizes of a pool's replicas may add up to only so much of its capacity.
 //!
-//! It holds for what people ask for. Rebuilds, undeletions and the planner's moves are exempt, since data would be at risk otherwise.
+//! It holds for what people ask for. Rebuilds and the planner's moves are exempt, since data would be at risk otherwise. A deleted
+//! volume does not count, so its undeletion is admitted like a creation.
 //! A volume counts in a pool from the moment it is sent there. Disks that do not answer count neither with their capacity nor with their replicas.
 
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ fn check(
     for volume in catalogue
         .volumes
         .with(VolumeKey::Unsettled)
-        .filter(|volume| volume.policy.pool.as_deref() == Some(pool))
+        .filter(|volume| volume.policy.pool.as_deref() == Some(pool) && !volume.hidden)
     {
         let is_there = |disk: DiskId| catalogue.disk(disk).is_some_and(|known| known.pool == pool);
         let arrived: usize = volume
@@ -74,7 +75,7 @@ fn check(
     let [bytes, provisioned, capacity] = [bytes, provisioned, capacity].map(ByteSize);
     Err(format!(
         "another {bytes} of replicas would exceed the overcommit limit of pool '{pool}', which is {percent} % of {capacity}: it has \
-         {provisioned}, including the bin. Add disks, delete volumes and empty the bin, or raise the limit"
+         {provisioned}. Add disks, delete volumes, or raise the limit"
     ))
 }
 

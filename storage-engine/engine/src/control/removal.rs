@@ -95,10 +95,15 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
         let others = group.members.iter().filter(|member| member.node != node);
         let (all, elsewhere): (usize, usize) = (group.members.len(), others.clone().count());
         let alive: usize = others.filter(|member| survey.is_alive(member.replica)).count();
+        let place: &str = if catalogue.is_only_binned(group.id) {
+            " in the bin"
+        } else {
+            ""
+        };
         let text: String = match elsewhere {
-            0 => format!("volume '{name}' has no other replica"),
+            0 => format!("volume '{name}'{place} has no other replica"),
             _ if elsewhere == all || alive * 2 > all => return None,
-            _ => format!("volume '{name}' has only {alive} of {all} replicas without it"),
+            _ => format!("volume '{name}'{place} has only {alive} of {all} replicas without it"),
         };
         Some(api::Finding {
             volume: name.clone(),
@@ -107,8 +112,12 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
     };
     catalogue
         .groups()
-        // A deleted volume counts only for its snapshots. The clones that read from it are on the same disks, and need no quorum of it.
-        .filter(|group| group.volume.is_some_and(|volume| !volume.hidden) || catalogue.has_visible_snapshots(group.id))
+        // A deleted volume counts only for its snapshots and the bin. The clones that read from it are on the same disks, and need no quorum of it.
+        .filter(|group| {
+            group.volume.is_some_and(|volume| !volume.hidden)
+                || catalogue.has_visible_snapshots(group.id)
+                || catalogue.has_in_bin(group.id)
+        })
         // A backup has all of a sleeping volume, and it wakes on other nodes.
         .filter(|group| {
             group

@@ -22,7 +22,7 @@ use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route, standing, volume_state};
+use crate::peers::{lookup, route, snapshot_space, standing, volume_state};
 use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
@@ -173,6 +173,9 @@ pub(super) async fn delete(
         bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now && takes_snapshot(&catalogue, group));
     // A member of a copy needs its last complete round when it is undeleted, and that need not be its newest.
     let binned: Option<Binned> = volume.binned.filter(|_| record.owner() == Owner::Round).or(binned);
+    if request.check_loss && !request.now && bin::retention_s(engine, volume) > 0 {
+        refuse_loss(record, is_second_name, binned)?;
+    }
     let command: Command = match binned {
         _ if is_second_name => Command::Undo(UndoCommand::SetKept(group, snapshot, false)),
         _ if record.is_kept => Command::Undo(UndoCommand::Disown(group, snapshot)),
@@ -201,6 +204,7 @@ pub(super) async fn delete(
         tokio::time::sleep(PAUSE).await;
     }
     Ok(api::DeleteSnapshotReply {
+        warning: warning(&catalogue, volume, record),
         binned_until_unix_s: engine
             .meta
             .view()
@@ -211,15 +215,41 @@ pub(super) async fn delete(
     })
 }
 
+/// A snapshot that is not taken yet has nothing to lose, and one that loses its worker's name stays under the other.
+fn refuse_loss(record: &SnapshotRecord, is_second_name: bool, binned: Option<Binned>) -> Result<(), Status> {
+    if is_second_name {
+        return Err(bin::irreversible(&format!(
+            "it is a second name of snapshot '{}', and the bin takes no names",
+            record.name
+        )));
+    }
+    if binned.is_none() && !record.is_kept && record.phase == SnapshotPhase::Ready {
+        return Err(bin::irreversible(
+            "its volume has too many snapshots for the bin to take one",
+        ));
+    }
+    Ok(())
+}
+
+/// What whoever has deleted a snapshot has to know.
+fn warning(catalogue: &Catalogue, volume: &VolumeRecord, record: &SnapshotRecord) -> String {
+    if catalogue.versions_snapshot(volume) != Some(record) {
+        return String::new();
+    }
+    format!(
+        "the replicas of volume '{}' differ, and snapshot '{}' kept the version of each from later writes. Without it, you can neither compare those versions nor return to one",
+        volume.name, record.name
+    )
+}
+
 /// What the leader says that each snapshot takes. The last one of a deleted volume keeps all that the volume has, and frees it when it goes.
 fn space_of(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> Space {
     let Some((_, leader)) = survey::leader_of(volume, survey) else {
         return Space::new();
     };
-    let mut spaces: Space = leader
-        .snapshot_space
-        .iter()
-        .map(|space| (space.snapshot_id, *space))
+    let mut spaces: Space = snapshot_space::without_bin(catalogue, volume.group, leader)
+        .into_iter()
+        .map(|space| (space.snapshot_id, space))
         .collect();
     let mut visible = catalogue.snapshots_of(volume.group).filter(|snapshot| !snapshot.hidden);
     if let (true, Some(last), None) = (volume.hidden, visible.next(), visible.next()) {

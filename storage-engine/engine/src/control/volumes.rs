@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
+use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_api::reason::Reason;
 use cairn_api::state::{Operation, Role, Verdict};
 use cairn_catalogue::VolumeKey;
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{attach, bin};
+use crate::peers::attachment::client_name;
 use crate::peers::{feature_gates, lookup, route, standing, survey, volume_state};
 use crate::state::Engine;
 
@@ -100,6 +102,9 @@ pub(super) async fn delete(
         if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
             feature_gates::check(engine, Feature::ReplicaCounts).await?;
         }
+        if request.check_loss {
+            refuse_loss(engine, &volume, &request, binned)?;
+        }
         if !request.force {
             refuse_if_attached(engine, &catalogue, &volume).await?;
         }
@@ -136,6 +141,32 @@ pub(super) async fn delete(
         warning: warning(&catalogue, &volume, is_recorded),
         binned_until_unix_s: binned.map_or(0, |binned| binned.until_unix_s),
     })
+}
+
+/// A PVC does not lose its volume, and no data is deleted for good, unless the request or a setting says so.
+fn refuse_loss(
+    engine: &Engine,
+    volume: &VolumeRecord,
+    request: &api::DeleteVolumeRequest,
+    binned: Option<Binned>,
+) -> Result<(), Status> {
+    let (name, labels) = (&volume.name, &volume.policy.labels);
+    if let Some(claim) = labels
+        .get(CLAIM)
+        .filter(|_| !request.force && !labels.contains_key(ORPHANED))
+    {
+        return Err(Reason::NeedsForce.refusal(format!(
+            "volume '{name}' is bound to the PVC {}, whose pods could not start without it: delete the PVC, or the volume with --force",
+            claim.escape_debug()
+        )));
+    }
+    // Nobody has been let into a volume that is still being created.
+    if binned.is_none() && !request.now && volume.has_majority() && bin::retention_s(engine, volume) > 0 {
+        return Err(bin::irreversible(&format!(
+            "the bin cannot take volume '{name}' while it is being restored"
+        )));
+    }
+    Ok(())
 }
 
 /// What whoever has deleted a volume has to know.
@@ -183,7 +214,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
         Ok(_) => Ok(()),
         Err(_) => Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' is attached to {}: disconnect it, or delete the volume with --force",
-            attach::holder_words(catalogue, &message.attached_to)
+            attach::holder_words(catalogue, &client_name(engine, volume, message.attached_to).await)
         ))),
     }
 }

@@ -16,6 +16,8 @@ use crate::state::Engine;
 
 /// How long it may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a refusal waits for a client's name.
+const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Passes a volume on, through a gateway here.
 pub(crate) async fn hand(
@@ -63,6 +65,29 @@ fn with_names(engine: &Engine, text: String) -> String {
         text.replace(&format!("from another node, {word}"), &format!("by {word}"))
             .replace(word, &who)
     })
+}
+
+/// A client that the engines of a volume's replicas know only by its id has given its name to the engine that serves it.
+pub(crate) async fn client_name(engine: &Arc<Engine>, volume: &VolumeRecord, holder: String) -> String {
+    let Ok(id) = holder.parse::<NodeId>() else {
+        return holder;
+    };
+    let request: tonic::Request<api::ListLocalReplicasRequest> = tonic::Request::new(api::ListLocalReplicasRequest {
+        volume_id: volume.group.get(),
+        holder: holder.clone(),
+        ..api::ListLocalReplicasRequest::default()
+    });
+    let answers = super::gather::others(engine, &request, NAME_TIMEOUT, |mut client, request| {
+        Box::pin(async move { client.list_local_replicas(request).await })
+    });
+    let names = answers
+        .await
+        .into_iter()
+        .filter_map(|(_, answer)| Some(answer?.holder_name));
+    names
+        .chain(engine.clients.name_of(id))
+        .find(|name| !name.is_empty())
+        .unwrap_or(holder)
 }
 
 /// Who has a volume, for a sentence: `name` is what [`super::survey::describe`] calls him.

@@ -1,12 +1,15 @@
-//! Entries of the bin as messages, and the request that deletes them for good.
+//! Entries of the bin as messages, and the requests that take space from it.
 
 use std::sync::Arc;
 
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::features::Feature;
+use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 use cairn_api::{control as api, labels};
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Refusal, SnapshotRecord, UndoCommand, VolumeRecord};
+use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
+use super::{convert, feature_gates};
 use crate::meta::group::MetaError;
 use crate::state::Engine;
 
@@ -62,4 +65,76 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
         engine.signals.wake();
     }
     Ok(api::BinEntries { entries })
+}
+
+/// On the engine of a disk for which a write waits.
+pub(crate) async fn note_request(
+    engine: &Engine,
+    request: &api::RequestBinSpaceRequest,
+) -> Result<api::RequestBinSpaceReply, Status> {
+    let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
+    let mut requests = engine.bin_requests.lock().await;
+    let blocks: &mut u64 = requests.entry(disk).or_default();
+    *blocks = request.blocks.max(*blocks);
+    Ok(api::RequestBinSpaceReply {})
+}
+
+/// Has the meta leader remove a replica from a disk that needs its space.
+pub(crate) async fn shed_replica(
+    engine: &Arc<Engine>,
+    request: Request<api::ShedReplicaRequest>,
+) -> Result<Response<api::ShedReplicaReply>, Status> {
+    on_leader!(
+        engine,
+        request,
+        shed_replica,
+        |engine, request: api::ShedReplicaRequest| async {
+            shed(
+                &engine,
+                GroupId(request.volume_id),
+                ReplicaId(request.replica_id),
+                NEEDED,
+            )
+            .await
+            .map(|()| api::ShedReplicaReply {})
+        }
+    )
+}
+
+/// Why a disk takes space from the bin.
+pub(crate) const NEEDED: &str = "a write or a rebuild needs the space";
+
+/// On the meta leader.
+pub(crate) async fn shed(engine: &Engine, group: GroupId, replica: ReplicaId, reason: &str) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::BinOnDemand).await?;
+    engine
+        .meta
+        .execute(&Command::Undo(UndoCommand::Shed(group, replica)))
+        .await?;
+    engine.signals.wake();
+    if let Some(volume) = catalogue.volumes.get(&group)
+        && let Some(own) = volume.replicas.iter().find(|own| own.id == replica)
+    {
+        let node: String = catalogue.node_name(own.node);
+        tracing::info!(
+            volume = volume.name,
+            node,
+            reason,
+            "a volume in the bin loses a replica"
+        );
+        audit(
+            engine,
+            "ShedReplica",
+            json!({"volume": volume.name, "node": node, "disk": own.disk.to_string(), "reason": reason}),
+        );
+    }
+    Ok(())
+}
+
+/// Notes in the audit log what was taken from the bin, without the fields that are empty.
+pub(crate) fn audit(engine: &Engine, call: &str, mut what: Value) {
+    if let (Some(log), Value::Object(fields)) = (&engine.audit, &mut what) {
+        fields.retain(|_, field| *field != "");
+        log.record(call, what);
+    }
 }

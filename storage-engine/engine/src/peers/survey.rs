@@ -177,6 +177,9 @@ fn is_fenced(view: &Catalogue, status: &GroupStatus) -> bool {
 pub async fn local_reply(engine: &Engine, asked: &api::ListLocalReplicasRequest) -> api::ListLocalReplicasReply {
     api::ListLocalReplicasReply {
         replicas: local_replicas(engine, asked).await,
+        holder_name: (asked.holder.parse().ok())
+            .and_then(|id| engine.clients.name_of(id))
+            .unwrap_or_default(),
         stalled_volume_ids: engine.metrics.stalled().keys().map(|group| group.get()).collect(),
     }
 }
@@ -329,6 +332,7 @@ pub(crate) async fn survey_snapshots_of(
             volume_id: if let [only] = volumes { only.group.get() } else { 0 },
             volume_ids: ids.get(&node)?.clone(),
             with_snapshots: true,
+            ..Default::default()
         })
     };
     ask_each(engine, catalogue, question).await
@@ -419,7 +423,7 @@ async fn ask_engines(
         holds(node).then_some(api::ListLocalReplicasRequest {
             volume_id,
             with_snapshots,
-            volume_ids: Vec::new(),
+            ..Default::default()
         })
     })
     .await

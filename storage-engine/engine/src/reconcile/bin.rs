@@ -1,33 +1,44 @@
-//! Purges the bin: the meta leader what has expired, and each engine what its own disks need space from.
+//! Takes from the bin: the meta leader what has expired, and each engine what something waits for on its own disks.
+//! [`cairn_catalogue::bin`] has the argument.
 //!
-//! A write waits three seconds for space by default, so an engine looks at its disks more often than the planner could ask it.
+//! A report that a write waits may be older than the last eviction. So it only starts a measurement, and what is being freed already
+//! counts as free. If that does not happen in time, as for a replica that its volume has no quorum to remove, it stops counting.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::history::Point;
+use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::bin::{Expiry, evict, shortfall};
-use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
-use cairn_core::event::{Command, CommandReply, SpaceStatus};
-use cairn_core::map::SnapshotSpace;
-use tokio::time::Instant;
+use cairn_catalogue::bin::{Eviction, Expiry, give_way, last_deletions};
+use cairn_catalogue::{Binned, Catalogue, Item};
+use cairn_core::event::{BIN_WAIT, Command, CommandReply, Shortages, SpaceStatus, Waiter};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
 use tonic::Request;
 
+use super::bin_holdings::{Holdings, measure};
 use super::watch::Task;
+use crate::audit::PURGE_EXPIRED;
 use crate::clock::now_unix_s;
 use crate::disks::{DiskThread, ask};
-use crate::peers::purge;
+use crate::peers::{feature_gates, purge, route};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a disk's part of the bin is measured while the bin is the same and space is plentiful.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a disk's part of the bin is measured while the bin is the same and nothing waits.
 const MEASURE_PAUSE: Duration = Duration::from_secs(3);
+/// What a disk may have taken for entries that it has not applied, and that a measurement misses (1 MiB).
+const UNAPPLIED_BLOCKS: u64 = 256;
+/// An eviction frees at least this part of the capacity, so that a fast writer does not wait for each small entry.
+const BATCH_PART: u64 = 1024;
+/// A leader of release 0.1.0 reports no write. Beside one, a disk keeps this part of its capacity free, up to so many blocks (64 GiB).
+const HEADROOM_PART: u64 = 8;
+const HEADROOM_BLOCKS_MAX: u64 = 1 << 24;
 
 type Entry = (Binned, Item);
 
@@ -36,22 +47,25 @@ pub(super) struct BinDriver {
     expiry: Expiry,
     /// The bin at a revision of the catalogue.
     known: (LogIndex, Vec<Entry>),
+    deletions: Arc<BTreeMap<DiskId, u64>>,
     expired_at: Option<Instant>,
-    /// And whether the disk had anything of the bin.
-    measured_at: BTreeMap<DiskId, (Instant, bool)>,
+    measured_at: BTreeMap<DiskId, Instant>,
+    waits: BTreeMap<DiskId, Wait>,
 }
 
-/// What a disk holds for the bin, in blocks.
-#[derive(Default)]
-struct Holdings {
-    /// What purging each entry may free. Less is found out, and made up for, by the next pass.
-    entries: BTreeMap<Entry, u64>,
-    /// What all of them free at least.
-    reclaimable: u64,
-    /// What its replicas store or wait for, without what is being freed already, and without points, which give way first.
-    needed: u64,
-    /// What recovery points keep.
-    points: u64,
+/// The free blocks of capacity that a disk must have; 0 if nothing of that kind waits.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+struct Demand {
+    for_writes: u64,
+    for_catch_up: u64,
+}
+
+/// A time in which something has waited for a disk, and no space was freed there.
+#[derive(Clone, Copy)]
+struct Wait {
+    since: Instant,
+    latest: Instant,
+    live_blocks: u64,
 }
 
 impl Task for BinDriver {
@@ -60,194 +74,273 @@ impl Task for BinDriver {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
-        if self.known.0 != view.applied
-            && std::mem::replace(&mut self.known, (view.applied, view.bin())).1 != self.known.1
-        {
-            (self.measured_at, self.expired_at) = Default::default();
+        let was_empty: bool = self.known.1.is_empty();
+        if self.known.0 != view.applied {
+            self.deletions = Arc::new(last_deletions(&view));
+            if std::mem::replace(&mut self.known, (view.applied, view.bin())).1 != self.known.1 {
+                (self.measured_at, self.expired_at) = Default::default();
+            }
         }
         let is_empty: bool = self.known.1.is_empty();
+        let requests: BTreeMap<DiskId, u64> = std::mem::take(&mut *engine.bin_requests.lock().await);
         for (disk, thread) in engine.disks.serving() {
-            if !thread.is_unresponsive() && (!is_empty || thread.stats().bin_bytes > 0) {
-                let entries: Vec<Entry> = self
-                    .look_at(&engine.meta.view(), disk, &thread)
-                    .await
-                    .unwrap_or_default();
-                request(engine, entries, "a disk needs the space").await;
+            if !thread.is_unresponsive() && !(is_empty && was_empty && thread.stats().bin_bytes == 0) {
+                let evictions = self.look_at(engine, disk, &thread, requests.get(&disk).copied()).await;
+                evict(engine, evictions.unwrap_or_default(), purge::NEEDED).await;
             }
         }
         if !is_empty && engine.meta.is_leader() && self.expired_at.is_none_or(|at| at.elapsed() >= MEASURE_PAUSE) {
             self.expired_at = Some(Instant::now());
-            request(
-                engine,
-                self.expiry.due(&view, now_unix_s(), engine.planning.now()),
-                "it has expired, or exceeds a limit",
-            )
-            .await;
+            let due: Vec<Entry> = self.expiry.due(&view, now_unix_s(), engine.planning.now());
+            let purges = due.into_iter().map(|(binned, item)| Eviction::Purge(binned, item));
+            evict(engine, purges.collect(), "the bin has too many entries").await;
         }
         !is_empty
     }
 }
 
 impl BinDriver {
-    /// The entries that have to go for this disk.
-    async fn look_at(&mut self, view: &Catalogue, disk: DiskId, thread: &Arc<dyn DiskThread>) -> Option<Vec<Entry>> {
+    /// What has to go for this disk. `requested` is the largest write that other disks' leaders have reported.
+    async fn look_at(
+        &mut self,
+        engine: &Arc<Engine>,
+        disk: DiskId,
+        thread: &Arc<dyn DiskThread>,
+        requested: Option<u64>,
+    ) -> Option<Vec<Eviction>> {
+        let take: Command = Command::TakeShortages(Arc::clone(&self.deletions));
+        let Ok(CommandReply::Shortages(shortages)) = ask(thread, take, TIMEOUT).await else {
+            return None;
+        };
+        let view: Arc<Catalogue> = engine.meta.view();
+        let mut demand: Demand = share_out(engine, &view, disk, &shortages, requested);
         let Ok(CommandReply::Space(space)) = ask(thread, Command::Space, TIMEOUT).await else {
             return None;
         };
-        let is_short: bool = missing(&space, space.live_blocks) > 0;
-        if self
-            .measured_at
-            .get(&disk)
-            .is_some_and(|(at, has_any)| at.elapsed() < MEASURE_PAUSE && !(is_short && *has_any))
+        let is_upgraded: bool = feature_gates::are_known(engine, &view, Feature::BinOnDemand);
+        let headroom: u64 = (space.capacity_blocks / HEADROOM_PART).min(HEADROOM_BLOCKS_MAX);
+        if !is_upgraded && self.deletions.contains_key(&disk) && lacking(&space, space.live_blocks, headroom) > 0 {
+            demand.for_writes = demand.for_writes.max(headroom);
+        }
+        let is_needed: bool = demand != Demand::default();
+        if !is_needed
+            && self
+                .measured_at
+                .get(&disk)
+                .is_some_and(|at| at.elapsed() < MEASURE_PAUSE)
         {
             return None;
         }
         // Unless space is needed, only what the bin holds is of interest.
-        let is_needed: bool = is_short || space.starved > 0;
         let binned: BTreeSet<GroupId> = self.known.1.iter().map(|(_, item)| item.group).collect();
-        let held: Holdings = measure(
-            view,
-            thread,
-            if is_needed {
-                Command::Inspect
-            } else {
-                Command::InspectOnly(binned.into_iter().collect())
-            },
-        )
-        .await?;
-        self.measured_at
-            .insert(disk, (Instant::now(), !held.entries.is_empty()));
+        let inspection: Command = match is_needed {
+            true => Command::Inspect,
+            false => Command::InspectOnly(binned.into_iter().collect()),
+        };
+        let mut held: Holdings = measure(&view, thread, inspection).await?;
+        // The bytes of a replica that is about to go must not count as free once they are gone.
+        if is_needed || !held.leaving.is_empty() {
+            self.measured_at.remove(&disk);
+        } else {
+            self.measured_at.insert(disk, Instant::now());
+        }
         thread.set_bin_bytes(held.reclaimable * BLOCK_BYTES, space);
-        let wanted_blocks: u64 = missing(&space, held.needed).div_ceil(BLOCK_BYTES);
-        Some(evict(view, held.entries, wanted_blocks))
-    }
-}
-
-fn missing(space: &SpaceStatus, data_blocks: u64) -> u64 {
-    shortfall(
-        space.capacity_bytes(),
-        (data_blocks + space.charged_blocks + space.transfer_blocks) * BLOCK_BYTES,
-    )
-}
-
-async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Command) -> Option<Holdings> {
-    let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, TIMEOUT).await else {
-        return None;
-    };
-    let mut held: Holdings = Holdings::default();
-    // Points make no space for a replica that is being rebuilt.
-    let is_lacking: bool = groups.iter().any(|status| status.lacking_blocks > 0);
-    for status in groups {
-        let group: GroupId = status.spec.group;
-        if view.is_forgotten(group) || view.volumes.get(&group).is_some_and(|volume| volume.deleting) {
-            continue;
-        }
-        let stored: u64 = status.space.allocated + status.space.snapshots;
-        held.needed += stored + status.lacking_blocks;
-        if view.is_only_binned(group) {
-            held.entries.extend(view.bin_of(group).map(|entry| (entry, 0)));
-            held.entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
-            held.reclaimable += stored;
-        } else if status.history.oldest_point_unix_s.is_some()
-            || view
-                .snapshots_of(group)
-                .any(|own| own.binned.is_some() || own.phase == SnapshotPhase::Deleting)
-        {
-            let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), TIMEOUT).await else {
-                return None;
-            };
-            count_snapshots(view, group, status.space.snapshots, &snapshots, &mut held);
-        }
-    }
-    held.needed = held.needed.saturating_sub(if is_lacking { 0 } else { held.points });
-    Some(held)
-}
-
-/// `counted` is what the snapshots kept a moment before they were listed. One that was deleted in between is not needed either.
-fn count_snapshots(view: &Catalogue, group: GroupId, counted: u64, snapshots: &[SnapshotSpace], held: &mut Holdings) {
-    let listed: u64 = snapshots.iter().map(|own| own.kept).sum();
-    held.needed = held.needed.saturating_sub(counted.saturating_sub(listed));
-    // What a snapshot shares with older ones is freed only if those go too.
-    let mut has_heir: bool = false;
-    for own in snapshots {
-        let blocks: u64 = if has_heir { own.exclusive } else { own.kept };
-        match view
-            .snapshots
-            .get(&(group, own.id))
-            .map(|record| (record.phase, record.binned))
-        {
-            Some((SnapshotPhase::Deleting, _)) => held.needed = held.needed.saturating_sub(own.kept),
-            None if Point::of(own.id).is_some() => (held.points, has_heir) = (held.points + own.kept, true),
-            Some((_, Some(binned))) => {
-                held.entries.insert(
-                    (
-                        binned,
-                        Item {
-                            group,
-                            snapshot: Some(own.id),
-                        },
-                    ),
-                    own.kept,
-                );
-                held.reclaimable += blocks;
+        if is_needed && is_upgraded && self.is_overdue(disk, &space, engine.config.full_wait.max(BIN_WAIT) / 2) {
+            (held.needed, held.points) = (space.live_blocks, 0);
+            if !held.leaving.is_empty() {
+                held.entries = std::mem::take(&mut held.leaving);
             }
-            _ => has_heir = true,
         }
+        let wanted: u64 = wanted_blocks(&space, &held, demand);
+        let mut evictions: Vec<Eviction> = give_way(&view, disk, held.entries, wanted);
+        // An engine of release 0.1.0 cannot apply the command that sheds a replica.
+        for eviction in evictions.iter_mut().filter(|_| !is_upgraded) {
+            if let Eviction::Shed(group, _) = *eviction
+                && let Some((binned, item)) = view.bin_of(group).max()
+            {
+                *eviction = Eviction::Purge(binned, item);
+            }
+        }
+        Some(evictions)
+    }
+
+    /// Notes that something waits for a disk. Returns whether that has lasted for `limit` without any space being freed.
+    fn is_overdue(&mut self, disk: DiskId, space: &SpaceStatus, limit: Duration) -> bool {
+        let now: Instant = Instant::now();
+        let fresh: Wait = Wait {
+            since: now,
+            latest: now,
+            live_blocks: space.live_blocks,
+        };
+        let wait: &mut Wait = self.waits.entry(disk).or_insert(fresh);
+        let has_ended: bool =
+            now - wait.latest > limit / 2 || space.live_blocks.abs_diff(wait.live_blocks) >= UNAPPLIED_BLOCKS;
+        let is_overdue: bool = !has_ended && now - wait.since > limit;
+        *wait = if has_ended || is_overdue {
+            fresh
+        } else {
+            Wait { latest: now, ..*wait }
+        };
+        is_overdue
     }
 }
 
-async fn request(engine: &Arc<Engine>, entries: Vec<Entry>, reason: &str) {
+/// Tells other disks' engines of the writes that wait for them, and returns what waits for this disk. Nothing in the bin gives way to
+/// the flattening or the rebuild of a volume that is in the bin itself.
+fn share_out(
+    engine: &Arc<Engine>,
+    view: &Catalogue,
+    disk: DiskId,
+    shortages: &Shortages,
+    requested: Option<u64>,
+) -> Demand {
+    let (mut writes, mut for_catch_up): (BTreeMap<DiskId, u64>, u64) = (BTreeMap::new(), 0);
+    for ((full, _, waiter), blocks) in shortages
+        .blocks
+        .iter()
+        .filter(|((_, group, _), _)| !view.is_only_binned(*group))
+    {
+        let most: &mut u64 = match waiter {
+            Waiter::Write => writes.entry(*full).or_default(),
+            Waiter::CatchUp => &mut for_catch_up,
+        };
+        *most = (*most).max(*blocks);
+    }
+    let own: Option<u64> = writes.remove(&disk).max(requested);
+    for (full, blocks) in writes {
+        let request: api::RequestBinSpaceRequest = api::RequestBinSpaceRequest {
+            disk_id: full.to_string(),
+            blocks,
+        };
+        // The write is reported again for as long as it waits, so a failure needs no remedy.
+        if let Some(Ok(mut client)) = view
+            .node_of(full)
+            .map(|node| engine.channels.client(&node.control_address))
+        {
+            spawn_boxed(async move { drop(timeout(TIMEOUT, client.request_bin_space(route::forward(request))).await) });
+        }
+    }
+    Demand {
+        for_writes: own.map_or(0, |blocks| {
+            blocks
+                .saturating_mul(shortages.shares)
+                .saturating_add(shortages.margin_blocks + UNAPPLIED_BLOCKS)
+        }),
+        for_catch_up,
+    }
+}
+
+/// By how many blocks a disk with so much data misses so much free capacity.
+const fn lacking(space: &SpaceStatus, data_blocks: u64, free_blocks: u64) -> u64 {
+    (data_blocks + space.charged_blocks + space.transfer_blocks)
+        .saturating_add(free_blocks)
+        .saturating_sub(space.capacity_blocks)
+}
+
+/// What the bin has to give back.
+fn wanted_blocks(space: &SpaceStatus, held: &Holdings, demand: Demand) -> u64 {
+    let lacks = |data_blocks: u64, free_blocks: u64| {
+        Some(lacking(space, data_blocks, free_blocks)).filter(|blocks| free_blocks > 0 && *blocks > 0)
+    };
+    // Recovery points give way to writes first, but not to a replica that catches up.
+    let for_writes: Option<u64> = lacks(held.needed.saturating_sub(held.points), demand.for_writes);
+    // A rebuild that would not fit anyway takes nothing.
+    let for_catch_up: Option<u64> =
+        lacks(held.needed, demand.for_catch_up).filter(|blocks| *blocks <= held.entries.values().sum());
+    for_writes
+        .max(for_catch_up)
+        .map_or(0, |blocks| blocks.max(space.capacity_blocks / BATCH_PART))
+}
+
+/// Stops at the first failure: the next pass decides again, by a newer catalogue.
+async fn evict(engine: &Arc<Engine>, evictions: Vec<Eviction>, reason: &str) {
     let view: Arc<Catalogue> = engine.meta.view();
-    for entry in entries.into_iter().filter_map(|own| purge::entry(&view, own)) {
-        match purge::empty_bin(engine, Request::new(api::BinEntries { entries: vec![entry] })).await {
-            Ok(purged) => purged
-                .get_ref()
-                .entries
-                .iter()
-                .for_each(|own| report(engine, own, reason)),
-            Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
+    for eviction in evictions {
+        match eviction {
+            Eviction::Shed(group, replica) => {
+                let request: api::ShedReplicaRequest = api::ShedReplicaRequest {
+                    volume_id: group.get(),
+                    replica_id: replica.get(),
+                };
+                if let Err(status) = purge::shed_replica(engine, Request::new(request)).await {
+                    return tracing::info!(%status, reason, "a volume in the bin keeps its replica");
+                }
+            }
+            Eviction::Purge(binned, item) => {
+                let entries: Vec<api::BinEntry> = Vec::from_iter(purge::entry(&view, (binned, item)));
+                match purge::empty_bin(engine, Request::new(api::BinEntries { entries })).await {
+                    Ok(purged) => purged
+                        .get_ref()
+                        .entries
+                        .iter()
+                        .for_each(|own| report(engine, own, reason)),
+                    Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
+                }
+            }
         }
     }
 }
 
+/// `reason` is for an entry that has not expired.
 fn report(engine: &Engine, own: &api::BinEntry, reason: &str) {
-    if own.until_unix_s > now_unix_s() {
-        engine.metrics.bin_purged_early.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(
-            own.volume,
-            own.snapshot,
-            own.tenant,
-            own.claim,
-            reason,
-            "purged from the bin before its time"
-        );
-    } else {
-        tracing::info!(own.volume, own.snapshot, reason, "purged from the bin");
+    let mut what: Value =
+        json!({"volume": own.volume, "snapshot": own.snapshot, "tenant": own.tenant, "claim": own.claim});
+    if own.until_unix_s <= now_unix_s() {
+        tracing::info!(own.volume, own.snapshot, "expired from the bin");
+        return purge::audit(engine, PURGE_EXPIRED, what);
     }
+    engine.metrics.bin_purged_early.fetch_add(1, Ordering::Relaxed);
+    tracing::warn!(
+        own.volume,
+        own.snapshot,
+        own.tenant,
+        own.claim,
+        reason,
+        "purged from the bin before its time"
+    );
+    what["reason"] = json!(reason);
+    purge::audit(engine, "PurgeEarly", what);
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::ids::SnapshotId;
-
     use super::*;
 
     #[test]
-    fn a_snapshot_that_is_deleted_during_a_measurement_pushes_nothing_else_out() {
-        let left: SnapshotSpace = SnapshotSpace {
-            id: SnapshotId(1),
-            at: LogIndex(5),
-            size_blocks: 100,
-            kept: 10,
-            exclusive: 10,
+    fn only_what_waits_and_would_then_fit_takes_space() {
+        let space = SpaceStatus {
+            capacity_blocks: 1000,
+            ..SpaceStatus::default()
         };
-        for (counted, needed) in [(80, 30), (10, 100), (4, 100)] {
-            let mut held: Holdings = Holdings {
-                needed: 100,
+        let entry = (
+            Binned {
+                deleted_unix_s: 0,
+                until_unix_s: 1,
+            },
+            Item {
+                group: GroupId(2),
+                snapshot: None,
+            },
+        );
+        let wanted = |needed, points, for_writes, for_catch_up| {
+            let held = Holdings {
+                entries: [(entry, 100)].into(),
+                needed,
+                points,
                 ..Holdings::default()
             };
-            count_snapshots(&Catalogue::default(), GroupId(2), counted, &[left], &mut held);
-            assert_eq!(held.needed, needed);
-        }
+            wanted_blocks(
+                &space,
+                &held,
+                Demand {
+                    for_writes,
+                    for_catch_up,
+                },
+            )
+        };
+        assert_eq!(wanted(1010, 0, 0, 0), 0, "nothing waits");
+        assert_eq!([wanted(990, 0, 30, 0), wanted(970, 0, 30, 0)], [20, 0]);
+        assert_eq!([wanted(990, 50, 30, 0), wanted(990, 50, 0, 30)], [0, 20]);
+        assert_eq!([wanted(500, 0, 0, 600), wanted(500, 0, 0, 601)], [100, 0]);
     }
 }

@@ -8,6 +8,7 @@
 mod addresses;
 mod backings;
 mod bin;
+mod bin_holdings;
 mod catalogue_log;
 mod clones;
 mod copy_leases;

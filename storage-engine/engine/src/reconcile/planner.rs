@@ -9,13 +9,13 @@ use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, LogIndex, NodeId};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::{Findings, Planner, Proposal};
-use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord};
+use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord, UndoCommand};
 use tonic::Status;
 
 use super::watch::Task;
 use crate::peers::changed::KnownReplicas;
 use crate::peers::observe::{self, Answer};
-use crate::peers::{fates, feature_gates};
+use crate::peers::{fates, feature_gates, purge};
 use crate::state::Engine;
 
 /// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
@@ -117,15 +117,16 @@ fn completed_records(view: &Catalogue, told: &[Answer]) -> Vec<Proposal> {
 
 async fn propose(engine: &Arc<Engine>, proposals: Vec<Proposal>) {
     for (command, reason) in proposals {
-        match execute(engine, &command).await {
+        match execute(engine, &command, reason).await {
             Ok(()) => tracing::info!(?command, reason, "planned"),
             Err(status) => tracing::debug!(?command, reason, %status, "the catalogue rejected a planned change"),
         }
     }
 }
 
-async fn execute(engine: &Arc<Engine>, command: &Command) -> Result<(), Status> {
+async fn execute(engine: &Arc<Engine>, command: &Command, reason: &str) -> Result<(), Status> {
     match command {
+        Command::Undo(UndoCommand::Shed(group, replica)) => return purge::shed(engine, *group, *replica, reason).await,
         Command::GiveUpDisk(disk) => {
             let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
             feature_gates::check_without(engine, Feature::LostDisks, lost).await?;

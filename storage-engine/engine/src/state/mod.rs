@@ -22,6 +22,7 @@ mod rivals;
 mod signals;
 pub(crate) mod targets;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ use cairn_catalogue::{DiskRecord, NodeRecord};
 use cairn_tls::{Connector, Credentials, Issuer};
 use tokio::sync::mpsc;
 
+use crate::audit::AuditLog;
 use crate::config::{Config, Listener};
 use crate::devices::Prober;
 use crate::disks::{DiskSet, DiskState};
@@ -123,6 +125,10 @@ pub struct Engine {
     pub(crate) rivals: rivals::Rivals,
     pub(crate) locks: locks::Locks,
     pub(crate) signals: signals::Signals,
+    /// None if it is switched off.
+    pub(crate) audit: Option<Arc<AuditLog>>,
+    /// The largest write in blocks that leaders have reported for each of its disks, since the bin was last asked for their space.
+    pub(crate) bin_requests: tokio::sync::Mutex<BTreeMap<DiskId, u64>>,
     events: mpsc::UnboundedSender<DiskEvent>,
 }
 
@@ -144,6 +150,8 @@ impl Engine {
             rivals: rivals::Rivals::default(),
             locks: locks::Locks::default(),
             signals: signals::Signals::default(),
+            audit: config.audit.as_ref().map(|config| Arc::new(AuditLog::new(config))),
+            bin_requests: tokio::sync::Mutex::default(),
             openings: Openings::load(&config.data_dir),
             probation: probation::Probation::load(&config.data_dir),
             keys: Keyring::new(config.encryption.as_ref()),

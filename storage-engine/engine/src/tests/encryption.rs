@@ -92,6 +92,7 @@ async fn keys_are_made_shown_rotated_and_erased() {
     assert_eq!(rewrap(&bench, 0, "none").await.unwrap_err().code(), Code::NotFound);
 
     let delete = api::DeleteVolumeRequest {
+        check_loss: false,
         now: true,
         name: "b".to_owned(),
         force: true,

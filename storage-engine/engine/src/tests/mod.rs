@@ -346,6 +346,7 @@ async fn three_engines_become_a_cluster_and_make_and_delete_a_volume() {
     assert!(status.nodes.iter().all(|node| node.reachable), "{status:?}");
     assert_eq!((status.meta_leader.as_str(), status.volumes.len()), ("n0", 1));
     let request = api::DeleteVolumeRequest {
+        check_loss: false,
         now: true,
         name: "v".to_owned(),
         force: false,
@@ -593,6 +594,7 @@ async fn an_engine_outside_the_meta_group_makes_replicas_and_recovers_from_the_l
     }
     assert_eq!(bench.volume(3, "two").await.unwrap().health, "healthy");
     let request = api::DeleteVolumeRequest {
+        check_loss: false,
         now: true,
         name: "two".to_owned(),
         force: false,

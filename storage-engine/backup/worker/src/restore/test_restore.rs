@@ -86,6 +86,7 @@ impl Cluster {
     /// Deletes a volume that was made for a restore and given to nobody, if it is there.
     fn discard(&self, name: &str) -> Result<()> {
         let request = api::DeleteVolumeRequest {
+            check_loss: false,
             now: true,
             name: name.to_owned(),
             force: true,

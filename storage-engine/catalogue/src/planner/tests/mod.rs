@@ -3,6 +3,7 @@
 
 mod admission;
 mod balance;
+mod bin;
 mod departures;
 mod failing;
 mod filling;

@@ -10,6 +10,7 @@ pub(crate) mod ledger;
 pub(crate) mod live;
 pub(crate) mod retired;
 pub(crate) mod segments;
+pub(crate) mod shortages;
 pub(crate) mod status;
 pub(crate) mod stretch;
 pub(crate) mod waiters;

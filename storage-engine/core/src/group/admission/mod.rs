@@ -31,6 +31,9 @@
 //! An iSCSI initiator aborts a command after 30 s, and that abort holds up all hosts until the write has ended. So the writes of an
 //! exported volume wait for at most `ISCSI_FULL_WAIT`.
 //!
+//! If the bin has data on the disk that is full, the engine is told of the write (`disk::space::shortages`), and it waits for at least
+//! [`BIN_WAIT`].
+//!
 //! [`Limits::full_wait`]: crate::config::Limits::full_wait
 
 mod demand;
@@ -48,6 +51,7 @@ use self::zeros::Unapplied;
 use super::Group;
 use super::follower_space::{NO_CAPACITY, TOLD_AFTER};
 use crate::disk::{DiskContext, Room};
+use crate::event::{BIN_WAIT, Waiter};
 use crate::map::Missing;
 use crate::time::Timestamp;
 
@@ -251,7 +255,7 @@ impl Group {
     }
 
     /// The answer to a request that would grow the volume beyond a disk's capacity.
-    fn refuse_growth(&mut self, context: &DiskContext, blocks: u64) -> GatewayResult {
+    fn refuse_growth(&mut self, context: &mut DiskContext, blocks: u64) -> GatewayResult {
         // What followers have said may be older than what has made room.
         let timing = &context.config.timing;
         let mut wait: Duration = context.config.limits.full_wait;
@@ -259,13 +263,65 @@ impl Group {
             wait = wait.min(ISCSI_FULL_WAIT);
         }
         let wait: Duration = wait.max(timing.tick * timing.heartbeat_ticks * 3);
-        refusal(has_waited(
+        let grown: Option<Timestamp> = self.ask_bin(context, blocks);
+        let wait: Duration = grown.map_or(wait, |_| wait.max(BIN_WAIT));
+        let is_overdue: bool = has_waited(
             &mut self.admission.full,
             blocks,
             context.live_blocks(),
             context.now,
             wait,
-        ))
+        );
+        refusal(is_overdue && grown.is_none_or(|grown| context.now.since(grown) > BIN_WAIT))
+    }
+
+    /// The answer to a part of a restore for which a disk has no capacity. It waits only for the bin, since its worker can repeat it.
+    pub(super) fn refuse_restore(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
+        if self.all_have(context, |room| room.room_blocks >= blocks) {
+            taken(&mut self.admission.full, blocks);
+            return None;
+        }
+        Some(match self.ask_bin(context, blocks) {
+            Some(_) => self.refuse_growth(context, blocks),
+            None => refusal(true),
+        })
+    }
+
+    /// Asks the bin for so many blocks on the disks that lack them. Returns when it last grew on one of those, if it has data there.
+    ///
+    /// What is sent and not confirmed is not subtracted here: a write that only waits for a confirmation needs no space.
+    pub(super) fn ask_bin(&self, context: &mut DiskContext, blocks: u64) -> Option<Timestamp> {
+        if context.bin_waiters.is_bin_empty() {
+            return None;
+        }
+        let (now, away_after): (Timestamp, Duration) = (context.now, context.config.timing.election_timeout());
+        let mut grown: Option<Timestamp> = None;
+        for member in &self.members.applied().voters {
+            let room: Option<Room> = if member.replica == self.replica {
+                Some(self.space_credit(context))
+            } else if member.is_witness() {
+                self.needed_witness_room(context)
+            } else {
+                let reported: Option<Room> = self.follower_space.reported(member.replica, now, away_after);
+                reported.or_else(|| self.follower_space.of(member.replica, now, away_after))
+            };
+            if room.is_some_and(|room| room.room_blocks < blocks) {
+                grown = grown.max(
+                    context
+                        .bin_waiters
+                        .note(member.disk, self.spec.group, Waiter::Write, blocks),
+                );
+            }
+        }
+        grown
+    }
+
+    /// The disk lacks `lacking` of the `needed` blocks of free capacity with which this replica could keep up.
+    pub(super) fn lacks_capacity(&mut self, context: &mut DiskContext, lacking: u64, needed: u64) {
+        self.lacks(context, Shortage::Capacity, lacking);
+        context
+            .bin_waiters
+            .note(context.config.disk, self.spec.group, Waiter::CatchUp, needed);
     }
 
     /// The answer to a request that has to wait for garbage collection, if it has to.
@@ -306,16 +362,15 @@ impl Group {
             } else {
                 0
             };
-            let (of, lacking): (Shortage, u64) = if growth > room.room_blocks {
-                (Shortage::Capacity, growth)
+            if growth > room.room_blocks {
+                self.lacks_capacity(context, growth, growth);
             } else if blocks > room.free_blocks {
-                (Shortage::Segments, blocks)
+                self.lacks(context, Shortage::Segments, blocks);
             } else {
                 room.room_blocks -= growth;
                 room.free_blocks -= blocks;
                 continue;
-            };
-            self.lacks(context, of, lacking);
+            }
             return wire.entries.truncate(place);
         }
         self.lacks_nothing(context);

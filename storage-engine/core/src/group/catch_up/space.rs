@@ -14,7 +14,6 @@ use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
 use super::super::Group;
-use super::super::admission::Shortage;
 use super::REPLY_ROOM_BLOCKS;
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
@@ -56,7 +55,8 @@ impl Group {
             .filter(|transfer| transfer.target() == Some(offer.state.last()));
         let blocks: u64 = same.map_or(offer.blocks, |transfer| transfer.held_blocks.min(offer.blocks));
         if blocks > charged + room {
-            self.lacks(context, Shortage::Capacity, blocks - charged - room);
+            let lacking: u64 = blocks - charged - room;
+            self.lacks_capacity(context, lacking, lacking + context.room(false).room_blocks);
             // Hours of work are not thrown away for a passing shortage.
             if self.lacking_blocks() > 0 && !context.is_freeing() {
                 self.abandon_transfer(context);

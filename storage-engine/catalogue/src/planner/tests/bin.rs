@@ -1,0 +1,139 @@
+//! Volumes in the bin outlast the nodes and disks that leave, and lose single replicas to disks that need space.
+
+use cairn_api::ids::{DiskId, GroupId};
+
+use super::{GIB, Scene};
+use crate::bin::{Eviction, give_way, spare_replica};
+use crate::codec::{decode_command, encode_command};
+use crate::placement::{self, PlacementRequest};
+use crate::planner::admission;
+use crate::samples::{disk, node, run};
+use crate::{Binned, Command, Fate, Item, PlacementCommand, UndoCommand};
+
+const FIRST: GroupId = GroupId(2);
+
+/// All volumes are in the bin, and were deleted in this order.
+fn binned(nodes: u8, volumes: &[&[u8]]) -> Scene {
+    let mut scene = Scene::new(nodes, volumes);
+    scene.made();
+    for number in 0..volumes.len() as u64 {
+        scene.run(Command::Undo(UndoCommand::Bin {
+            item: Item {
+                group: GroupId(FIRST.0 + number),
+                snapshot: None,
+            },
+            binned: Binned {
+                deleted_unix_s: number,
+                until_unix_s: u64::MAX,
+            },
+            with_snapshots: None,
+        }));
+    }
+    scene
+}
+
+fn disks(scene: &Scene) -> Vec<DiskId> {
+    scene.catalogue.volumes[&FIRST]
+        .replicas
+        .iter()
+        .map(|own| own.disk)
+        .collect()
+}
+
+fn settle(scene: &mut Scene) {
+    for _ in 0..3 {
+        scene.look(5);
+        scene.end_moves();
+        scene.drop_removed();
+    }
+}
+
+#[test]
+fn a_volume_without_a_quorum_outlasts_the_removal_of_its_nodes() {
+    let mut scene = binned(4, &[&[4]]);
+    scene.run(PlacementCommand::SetFate {
+        node: node(4),
+        fate: Fate::Removed,
+    });
+    scene.lose(&[4]);
+    settle(&mut scene);
+    assert_eq!(scene.catalogue.bin().len(), 1);
+    assert!(scene.planner.findings().waiting.is_empty());
+}
+
+#[test]
+fn a_disk_that_leaves_sheds_a_spare_replica_and_waits_for_a_last_one() {
+    let mut scene = binned(6, &[&[4, 5, 6], &[4]]);
+    scene.pool(&[4, 5, 6], "fast");
+    for (group, replicas) in [(FIRST, 3), (GroupId(3), 1)] {
+        let pool = "fast".to_owned();
+        scene.run(PlacementCommand::Record {
+            group,
+            pool,
+            replicas: Some(replicas),
+            restore_bytes: 0,
+        });
+    }
+    scene.pool(&[5, 6], "other");
+    let refusal = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(4)]).unwrap_err();
+    assert!(refusal.contains("`cairn bin empty v1`"), "{refusal}");
+    scene.run(PlacementCommand::EmptyDisk(disk(4)));
+    settle(&mut scene);
+    assert_eq!(
+        (scene.catalogue.bin().len(), disks(&scene)),
+        (2, vec![disk(5), disk(6)])
+    );
+    assert_eq!(Vec::from_iter(scene.planner.findings().waiting.keys()), [&GroupId(3)]);
+}
+
+#[test]
+fn a_volume_sheds_all_replicas_but_one_and_regrows_only_when_it_is_undeleted() {
+    let mut scene = binned(3, &[&[1, 2, 3]]);
+    let sheds = [1, 2, 3].map(|number| {
+        let replica = spare_replica(&scene.catalogue, FIRST, disk(number)).unwrap();
+        Command::Undo(UndoCommand::Shed(FIRST, replica))
+    });
+    assert_eq!(decode_command(&encode_command(0, &sheds[0])).unwrap().1, sheds[0]);
+    assert_eq!(
+        sheds.each_ref().map(|shed| run(&mut scene.catalogue, shed).is_ok()),
+        [true, true, false]
+    );
+    settle(&mut scene);
+    assert_eq!(disks(&scene), [disk(3)]);
+    let item = Item {
+        group: FIRST,
+        snapshot: None,
+    };
+    scene.run(Command::Undo(UndoCommand::Undelete(item, "v0".to_owned())));
+    settle(&mut scene);
+    assert_eq!(disks(&scene).len(), 3);
+    assert_eq!(spare_replica(&scene.catalogue, FIRST, disk(3)), None);
+}
+
+#[test]
+fn a_disk_sheds_before_it_purges_and_spares_what_takes_nothing_of_it() {
+    let scene = binned(3, &[&[1], &[1], &[1, 2, 3]]);
+    let bin = scene.catalogue.bin();
+    let freed = |wanted| give_way(&scene.catalogue, disk(1), bin.iter().copied().zip([0, 10, 10]), wanted);
+    let shed = Eviction::Shed(
+        GroupId(4),
+        spare_replica(&scene.catalogue, GroupId(4), disk(1)).unwrap(),
+    );
+    assert_eq!(freed(0), []);
+    assert_eq!(freed(10), [shed]);
+    assert_eq!(freed(u64::MAX), [shed, Eviction::Purge(bin[1].0, bin[1].1)]);
+}
+
+#[test]
+fn the_bin_does_not_lower_the_largest_volume() {
+    let largest = |scene: &Scene| {
+        placement::largest(
+            &scene.catalogue,
+            &scene.seen(),
+            &PlacementRequest::of_volume(3, "default"),
+        )
+    };
+    let empty = largest(&Scene::new(3, &[]));
+    assert!(empty > GIB && largest(&Scene::new(3, &[&[1_u8, 2, 3][..]; 100])) < empty);
+    assert_eq!(largest(&binned(3, &[&[1_u8, 2, 3][..]; 100])), empty);
+}

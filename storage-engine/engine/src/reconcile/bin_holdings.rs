@@ -1,0 +1,131 @@
+//! Measures what a disk holds for the bin, and what it needs without what is being freed already.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_api::history::Point;
+use cairn_api::ids::GroupId;
+use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
+use cairn_core::event::{Command, CommandReply};
+use cairn_core::map::SnapshotSpace;
+
+use super::bin::TIMEOUT;
+use crate::disks::{DiskThread, ask};
+
+/// In blocks.
+#[derive(Default)]
+pub(super) struct Holdings {
+    /// What purging each entry may free. Less is found out, and made up for, by the next pass.
+    pub(super) entries: BTreeMap<(Binned, Item), u64>,
+    /// The same for volumes whose replicas here are being shed.
+    pub(super) leaving: BTreeMap<(Binned, Item), u64>,
+    /// What all of them free at least.
+    pub(super) reclaimable: u64,
+    /// What its replicas store, without what is being freed already.
+    pub(super) needed: u64,
+    /// What recovery points keep of that.
+    pub(super) points: u64,
+}
+
+pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Command) -> Option<Holdings> {
+    let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, TIMEOUT).await else {
+        return None;
+    };
+    let mut held: Holdings = Holdings::default();
+    for status in groups {
+        let group: GroupId = status.spec.group;
+        if view.is_forgotten(group) || view.volumes.get(&group).is_some_and(|volume| volume.deleting) {
+            continue;
+        }
+        let stored: u64 = status.space.allocated + status.space.snapshots;
+        if view.is_only_binned(group) {
+            let stays: bool = view.volumes.get(&group).is_some_and(|volume| {
+                volume
+                    .members_and_coming()
+                    .any(|member| member.replica == status.replica)
+                    && (volume.member_changes.departing.iter()).all(|member| member.replica != status.replica)
+            });
+            let entries = if stays { &mut held.entries } else { &mut held.leaving };
+            entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
+            held.needed += stored * u64::from(stays);
+            held.reclaimable += stored;
+            continue;
+        }
+        held.needed += stored;
+        if status.history.oldest_point_unix_s.is_some()
+            || view
+                .snapshots_of(group)
+                .any(|own| own.binned.is_some() || own.phase == SnapshotPhase::Deleting)
+        {
+            let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), TIMEOUT).await else {
+                return None;
+            };
+            count_snapshots(view, group, status.space.snapshots, &snapshots, &mut held);
+        }
+    }
+    Some(held)
+}
+
+/// `counted` is what the snapshots kept a moment before they were listed. One that was deleted in between is not needed either.
+fn count_snapshots(view: &Catalogue, group: GroupId, counted: u64, snapshots: &[SnapshotSpace], held: &mut Holdings) {
+    let listed: u64 = snapshots.iter().map(|own| own.kept).sum();
+    held.needed = held.needed.saturating_sub(counted.saturating_sub(listed));
+    // What a snapshot shares with older ones is freed only if those go too.
+    let (mut has_heir, mut older_stays): (bool, bool) = (false, false);
+    for own in snapshots {
+        let at_most: u64 = if std::mem::take(&mut older_stays) {
+            own.exclusive
+        } else {
+            own.kept
+        };
+        let blocks: u64 = if has_heir { own.exclusive } else { own.kept };
+        match view
+            .snapshots
+            .get(&(group, own.id))
+            .map(|record| (record.phase, record.binned))
+        {
+            Some((SnapshotPhase::Deleting, _)) => held.needed = held.needed.saturating_sub(own.kept),
+            None if Point::of(own.id).is_some() => (held.points, has_heir) = (held.points + own.kept, true),
+            Some((_, Some(binned))) => {
+                held.entries.insert(
+                    (
+                        binned,
+                        Item {
+                            group,
+                            snapshot: Some(own.id),
+                        },
+                    ),
+                    at_most,
+                );
+                held.reclaimable += blocks;
+            }
+            _ => (has_heir, older_stays) = (true, true),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::{LogIndex, SnapshotId};
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_deleted_during_a_measurement_pushes_nothing_else_out() {
+        let left: SnapshotSpace = SnapshotSpace {
+            id: SnapshotId(1),
+            at: LogIndex(5),
+            size_blocks: 100,
+            kept: 10,
+            exclusive: 10,
+        };
+        for (counted, needed) in [(80, 30), (10, 100), (4, 100)] {
+            let mut held: Holdings = Holdings {
+                needed: 100,
+                ..Holdings::default()
+            };
+            count_snapshots(&Catalogue::default(), GroupId(2), counted, &[left], &mut held);
+            assert_eq!(held.needed, needed);
+        }
+    }
+}
