@@ -1378,6 +1378,10 @@ pub struct DeleteVolumeRequest {
     /// Bypasses the recycle bin. Ignored by BinVolume.
     #[prost(bool, tag = "3")]
     pub now: bool,
+    /// Fails the request with FAILED_PRECONDITION (NEEDS_FORCE) if the volume has a PVC and `force` is not set, or if the
+    /// deletion cannot be undone although neither `now` nor a retention of 0 asks for that.
+    #[prost(bool, tag = "4")]
+    pub check_loss: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1846,6 +1850,9 @@ pub struct ListLocalReplicasRequest {
     /// If not empty, selects these volumes instead of all volumes. Earlier releases ignore this field.
     #[prost(uint64, repeated, tag = "41")]
     pub volume_ids: ::prost::alloc::vec::Vec<u64>,
+    /// ID of a client whose name is wanted.
+    #[prost(string, tag = "42")]
+    pub holder: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1867,6 +1874,9 @@ pub struct ListLocalReplicasReply {
     /// Volumes whose clients have had no response from this engine for ten seconds.
     #[prost(uint64, repeated, tag = "2")]
     pub stalled_volume_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Name of the request's `holder`. Empty unless that client gave its name to this engine.
+    #[prost(string, tag = "3")]
+    pub holder_name: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2104,13 +2114,20 @@ pub struct DeleteSnapshotRequest {
     /// Bypasses the recycle bin.
     #[prost(bool, tag = "3")]
     pub now: bool,
+    /// Fails the request with FAILED_PRECONDITION (NEEDS_FORCE) if the deletion cannot be undone although neither `now`
+    /// nor a retention of 0 asks for that.
+    #[prost(bool, tag = "4")]
+    pub check_loss: bool,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteSnapshotReply {
     /// Time at which the snapshot expires from the recycle bin. 0 if the snapshot is not in the bin.
     #[prost(uint64, tag = "1")]
     pub binned_until_unix_s: u64,
+    /// A consequence of the deletion that the user should know of; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub warning: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2848,6 +2865,29 @@ pub struct BinEntries {
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<BinEntry>,
 }
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestBinSpaceRequest {
+    #[prost(string, tag = "1")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Size of the write, in blocks of 4 KiB.
+    #[prost(uint64, tag = "2")]
+    pub blocks: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestBinSpaceReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShedReplicaRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShedReplicaReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteRequest {
@@ -5102,6 +5142,32 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Internal: tells a disk's engine that a write waits for capacity on that disk, which the recycle bin may have.
+        pub fn request_bin_space(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequestBinSpaceRequest>,
+        ) -> Reply<'_, super::RequestBinSpaceReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RequestBinSpaceRequest>,
+            ) -> Reply<'_, super::RequestBinSpaceReply> {
+                caller.unary("/cairn.control.v1.Control/RequestBinSpace", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Internal: removes one replica of a volume in the recycle bin. Fails with FAILED_PRECONDITION if it is the last.
+        pub fn shed_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShedReplicaRequest>,
+        ) -> Reply<'_, super::ShedReplicaReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::ShedReplicaRequest>,
+            ) -> Reply<'_, super::ShedReplicaReply> {
+                caller.unary("/cairn.control.v1.Control/ShedReplica", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
         /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
         pub fn create_join_token(
@@ -5896,6 +5962,16 @@ pub mod control_server {
             &self,
             request: Request<super::OfferDonorRequest>,
         ) -> Result<Response<super::OfferDonorReply>, Status>;
+        /// Internal: tells a disk's engine that a write waits for capacity on that disk, which the recycle bin may have.
+        async fn request_bin_space(
+            &self,
+            request: Request<super::RequestBinSpaceRequest>,
+        ) -> Result<Response<super::RequestBinSpaceReply>, Status>;
+        /// Internal: removes one replica of a volume in the recycle bin. Fails with FAILED_PRECONDITION if it is the last.
+        async fn shed_replica(
+            &self,
+            request: Request<super::ShedReplicaRequest>,
+        ) -> Result<Response<super::ShedReplicaReply>, Status>;
         /// Creates a single-use token that can be exchanged for a certificate. Each call returns a new token. Fails with
         /// FAILED_PRECONDITION if this engine lacks the key of the certificate authority (CA).
         async fn create_join_token(
@@ -6623,6 +6699,22 @@ pub mod control_server {
                         call,
                         service,
                         |service, request| service.offer_donor(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RequestBinSpace" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.request_bin_space(request),
+                    )
+            }
+            "/cairn.control.v1.Control/ShedReplica" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.shed_replica(request),
                     )
             }
             "/cairn.control.v1.Control/CreateJoinToken" => {

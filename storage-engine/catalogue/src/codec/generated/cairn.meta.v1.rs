@@ -1131,6 +1131,8 @@ pub struct Undo {
     pub is_kept: bool,
     #[prost(uint64, tag = "10")]
     pub reverted_epoch: u64,
+    #[prost(uint64, tag = "11")]
+    pub replica: u64,
 }
 /// Nested message and enum types in `Undo`.
 pub mod undo {
@@ -1160,6 +1162,8 @@ pub mod undo {
         SetKept = 9,
         /// version 12 of the rules
         Disown = 10,
+        /// version 14 of the rules
+        Shed = 11,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1179,6 +1183,7 @@ pub mod undo {
                 Self::Frozen => "KIND_FROZEN",
                 Self::SetKept => "KIND_SET_KEPT",
                 Self::Disown => "KIND_DISOWN",
+                Self::Shed => "KIND_SHED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1195,6 +1200,7 @@ pub mod undo {
                 "KIND_FROZEN" => Some(Self::Frozen),
                 "KIND_SET_KEPT" => Some(Self::SetKept),
                 "KIND_DISOWN" => Some(Self::Disown),
+                "KIND_SHED" => Some(Self::Shed),
                 _ => None,
             }
         }
