@@ -183,6 +183,9 @@ pub struct SnapshotDeleteArgs {
     /// The snapshot to delete
     #[command(flatten)]
     pub snapshot: SnapshotArgs,
+    /// Delete it only if it has this ID, and is no later snapshot of the same name
+    #[arg(long)]
+    pub id: Option<u64>,
     /// Return as soon as the cluster has accepted the deletion
     #[arg(long)]
     pub no_wait: bool,

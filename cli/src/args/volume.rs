@@ -348,6 +348,9 @@ pub struct ReplicasArgs {
 pub struct DeleteArgs {
     /// The volume
     pub name: String,
+    /// Delete it only if it has this ID, and is no later volume of the same name
+    #[arg(long)]
+    pub id: Option<u64>,
     /// Delete the volume even while it is attached or bound to a PVC; its client gets I/O errors
     #[arg(long)]
     pub force: bool,

@@ -165,6 +165,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         now: args.now,
         volume: volume.to_owned(),
         name: name.to_owned(),
+        snapshot_id: args.id.unwrap_or(0),
     };
     let what = format!("cannot delete snapshot '{name}' of volume '{volume}'");
     let deleted = context.engines.call(&what, async |client| {

@@ -298,6 +298,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         force: args.force,
         snapshots: args.snapshots || has_round,
         keep_snapshots: args.keep_snapshots || !of_backups.is_empty(),
+        volume_id: args.id.unwrap_or(0),
     };
     let deleted = context
         .engines
@@ -310,14 +311,11 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         .await;
     let until_unix_s: u64 = match deleted {
         Ok(reply) => {
-            let control::DeleteVolumeReply {
-                binned_until_unix_s,
-                warning,
-            } = reply.into_inner();
-            if !warning.is_empty() {
-                remark(&format!("warning: {warning}"));
+            let reply: control::DeleteVolumeReply = reply.into_inner();
+            if !reply.warning.is_empty() {
+                remark(&format!("warning: {}", reply.warning));
             }
-            binned_until_unix_s
+            reply.binned_until_unix_s
         }
         // An earlier attempt was interrupted before it deleted these snapshots, which keep the name in use.
         Err(error) if error.kind == Kind::NotFound && !of_backups.is_empty() => {
@@ -352,6 +350,7 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
             now: true,
             volume: name.to_owned(),
             name: snapshot,
+            ..Default::default()
         };
         match context
             .engines

@@ -162,7 +162,7 @@ static ALL: [Action; 15] = [
         id: "delete-snapshot",
         title: "Delete the snapshot",
         about: "Volumes that were restored from it stay.",
-        template: "snapshot delete {volume}@{snapshot}",
+        template: "snapshot delete {volume}@{snapshot} --id {id}",
         inputs: &[],
         call: "DeleteSnapshot",
         examine: subject::snapshot_to_delete,
@@ -172,7 +172,7 @@ static ALL: [Action; 15] = [
         id: "delete",
         title: "Delete the volume",
         about: "Its backups stay. A volume that is attached is not deleted.",
-        template: "volume delete {volume} --{snapshots}",
+        template: "volume delete {volume} --id {id} --{snapshots}",
         inputs: &[SNAPSHOTS],
         call: "DeleteVolume",
         examine: subject::volume_to_delete,
@@ -442,7 +442,7 @@ mod tests {
         Draft::new(
             named(id).unwrap(),
             subject,
-            &Fields::parse(b"volume=v"),
+            &Fields::parse(b"volume=v&id=7"),
             &Fields::parse(typed.as_bytes()),
         )
     }
@@ -478,7 +478,7 @@ mod tests {
         assert_eq!(odd.line(), r"cairn snapshot create v --name 'a --force'\'';{size}'");
         assert_eq!(
             draft("delete", &plain, "snapshots=force").check("v").unwrap(),
-            ["volume", "delete", "v"]
+            ["volume", "delete", "v", "--id", "7"]
         );
         for (draft, confirmation, why) in [
             (

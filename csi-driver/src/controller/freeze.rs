@@ -20,6 +20,7 @@ impl ControllerService {
                 volume: snapshot.volume.clone(),
                 name: snapshot.name.clone(),
                 now: true,
+                ..Default::default()
             };
             self.engines
                 .call(request, |mut client, request| async move {

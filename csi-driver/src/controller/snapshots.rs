@@ -179,6 +179,7 @@ impl ControllerService {
             now: Owner::of(&id.name).is_worker(),
             volume: id.volume.clone(),
             name: id.name.clone(),
+            ..Default::default()
         };
         gone_is_fine(
             self.engines

@@ -132,6 +132,7 @@ async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -
             volume: volume.to_owned(),
             name,
             now: false,
+            ..Default::default()
         };
         match engines
             .renewed()

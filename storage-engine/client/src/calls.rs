@@ -22,7 +22,7 @@ pub const RESTORE: &str = "RestoreVolume";
 pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub const CALLS: [(&str, Nature); 102] = [
+pub const CALLS: [(&str, Nature); 103] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),

@@ -102,9 +102,15 @@ impl User<'_> {
         self.cluster.volume("kb")?;
 
         self.visitor.go(form)?;
+        let command: String = self
+            .visitor
+            .text("document.querySelector('#preview code').textContent")?;
         self.cairn("volume delete kb --now").and_then(|()| self.cairn(create))?;
         self.send(&[("confirm", "kb")], "This form is for an earlier kb")?;
         self.visitor.inspect("namesake")?;
+        stalls::refused("so it is another one", || {
+            self.cluster.cairn().args(command.split(' ').skip(1))
+        })?;
         self.cairn("volume delete kb --now")
     }
 

@@ -77,7 +77,7 @@ pub(crate) fn the_viewer_of_the_chart_runs_nothing(cluster: &Cluster, visitor: &
     let unrestricted: Server = Server::start(cluster.cairn().args(flags))?;
     visitor.enter(&unrestricted)?;
     visitor.go("do?action=delete&volume=twin")?;
-    visitor.visit(&[], "kubectl cairn volume delete twin --keep-snapshots", "read-only")?;
+    visitor.visit(&[], "kubectl cairn volume delete twin --id ", "read-only")?;
     let token: String = visitor.text("document.querySelector('[name=form]').value")?;
     visitor.post(&format!("{DELETION}&form={token}"), "This dashboard is read-only")?;
     cluster.volume("twin").map(drop)

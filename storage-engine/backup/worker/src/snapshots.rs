@@ -132,6 +132,7 @@ impl Cluster {
             now: true,
             volume: volume.to_owned(),
             name: name.to_owned(),
+            ..Default::default()
         };
         if_found(
             self.call(&format!("cannot delete snapshot {volume}@{name}"), async |client| {

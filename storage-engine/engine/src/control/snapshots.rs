@@ -156,6 +156,7 @@ pub(super) async fn delete(
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let record: &SnapshotRecord = lookup::snapshot(&catalogue, volume, &request.name)?;
+    lookup::refuse_namesake(&request.name, record.id.0, request.snapshot_id)?;
     let key = (volume.group, record.id);
     let (group, snapshot) = key;
     let is_second_name: bool = record.name != request.name;

@@ -93,6 +93,7 @@ pub(super) async fn delete(
 ) -> Result<api::DeleteVolumeReply, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume(&catalogue, &request.name)?.clone();
+    lookup::refuse_namesake(&request.name, volume.group.0, request.volume_id)?;
     let binned: Option<Binned> = if must_bin {
         Some(bin::required_stay(engine, &volume).await?)
     } else {

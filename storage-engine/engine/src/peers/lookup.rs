@@ -20,6 +20,16 @@ pub(crate) fn group<'a>(catalogue: &'a Catalogue, name: &str) -> Result<Group<'a
     group.ok_or_else(|| Status::failed_precondition(format!("volume '{name}' is being deleted")))
 }
 
+/// Refuses a volume or snapshot that only has the name of the one that is meant. An `asked_id` of 0 means any.
+pub(crate) fn refuse_namesake(name: &str, id: u64, asked_id: u64) -> Result<(), Status> {
+    if [0, id].contains(&asked_id) {
+        return Ok(());
+    }
+    Err(Status::already_exists(format!(
+        "'{name}' has the ID {id}, not {asked_id}, so it is another one"
+    )))
+}
+
 fn unknown(name: &str) -> Status {
     Status::not_found(format!("there is no volume '{name}'"))
 }

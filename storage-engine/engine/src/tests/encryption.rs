@@ -98,6 +98,7 @@ async fn keys_are_made_shown_rotated_and_erased() {
         force: true,
         snapshots: false,
         keep_snapshots: false,
+        ..Default::default()
     };
     bench.client(0).delete_volume(delete).await.unwrap();
     assert_eq!(

@@ -92,6 +92,7 @@ impl Cluster {
             force: true,
             snapshots: true,
             keep_snapshots: false,
+            ..Default::default()
         };
         if_found(self.call(&format!("cannot delete volume '{name}'"), async |client| {
             client.delete_volume(request.clone()).await
