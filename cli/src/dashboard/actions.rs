@@ -8,6 +8,7 @@ use clap::Parser as _;
 use super::Fields;
 use super::subject::{self, Examine, Subject};
 use crate::args::Cli;
+use crate::error::Kind;
 
 /// Longer than any name.
 const VALUE_BYTES_MAX: usize = 512;
@@ -60,6 +61,8 @@ pub(super) struct Action {
     /// The call of the control API that a role needs for it.
     pub(super) call: &'static str,
     pub(super) examine: Examine,
+    /// Its usual refusal, in words that name no flags.
+    pub(super) refusal: Option<(Kind, &'static str)>,
     /// Whether its subject's name has to be typed first.
     pub(super) destroys: bool,
 }
@@ -78,6 +81,13 @@ const SNAPSHOTS: Input = Input {
     ]),
     ..text("snapshots", "Its snapshots", "", "")
 };
+
+const VOLUME_NAME_IN_USE: Option<(Kind, &str)> = Some((
+    Kind::Conflict,
+    "That name is in use, by a volume or by the snapshots of a deleted one. Choose another",
+));
+const SNAPSHOT_NAME_IN_USE: Option<(Kind, &str)> =
+    Some((Kind::Conflict, "The volume has a snapshot of that name. Choose another"));
 
 static ALL: [Action; 15] = [
     Action {
@@ -103,6 +113,7 @@ static ALL: [Action; 15] = [
         ],
         call: "CreateVolume",
         examine: |_, _| Ok(Subject::default()),
+        refusal: VOLUME_NAME_IN_USE,
         destroys: false,
     },
     Action {
@@ -113,6 +124,7 @@ static ALL: [Action; 15] = [
         inputs: &[SIZE],
         call: "ResizeVolume",
         examine: subject::volume_size,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -126,6 +138,7 @@ static ALL: [Action; 15] = [
         ],
         call: "UpdateVolume",
         examine: subject::volume_limits,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -136,6 +149,7 @@ static ALL: [Action; 15] = [
         inputs: &[],
         call: "UpdateVolume",
         examine: subject::volume,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -146,6 +160,7 @@ static ALL: [Action; 15] = [
         inputs: &[text("snapshot", "Name of the snapshot", "such as before-upgrade", "")],
         call: "CreateSnapshot",
         examine: subject::volume,
+        refusal: SNAPSHOT_NAME_IN_USE,
         destroys: false,
     },
     Action {
@@ -156,6 +171,7 @@ static ALL: [Action; 15] = [
         inputs: &[NEW],
         call: "CreateVolume",
         examine: subject::snapshot,
+        refusal: VOLUME_NAME_IN_USE,
         destroys: false,
     },
     Action {
@@ -166,6 +182,7 @@ static ALL: [Action; 15] = [
         inputs: &[],
         call: "DeleteSnapshot",
         examine: subject::snapshot_to_delete,
+        refusal: None,
         destroys: true,
     },
     Action {
@@ -176,6 +193,10 @@ static ALL: [Action; 15] = [
         inputs: &[SNAPSHOTS],
         call: "DeleteVolume",
         examine: subject::volume_to_delete,
+        refusal: Some((
+            Kind::Refused,
+            "The volume is in use, or unavailable. Disconnect its clients, and try again once it is healthy",
+        )),
         destroys: true,
     },
     Action {
@@ -186,6 +207,7 @@ static ALL: [Action; 15] = [
         inputs: &[text("new", "Name", "another one, if its own is in use", "")],
         call: "Undelete",
         examine: subject::bin_entry,
+        refusal: VOLUME_NAME_IN_USE,
         destroys: false,
     },
     Action {
@@ -196,6 +218,7 @@ static ALL: [Action; 15] = [
         inputs: &[text("new", "Name", "another one, if its own is in use", "")],
         call: "Undelete",
         examine: subject::bin_entry,
+        refusal: SNAPSHOT_NAME_IN_USE,
         destroys: false,
     },
     Action {
@@ -206,6 +229,7 @@ static ALL: [Action; 15] = [
         inputs: &[],
         call: "EmptyBin",
         examine: subject::bin_entry,
+        refusal: None,
         destroys: true,
     },
     Action {
@@ -216,6 +240,7 @@ static ALL: [Action; 15] = [
         inputs: &[],
         call: "DrainNode",
         examine: subject::node,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -226,6 +251,7 @@ static ALL: [Action; 15] = [
         inputs: &[],
         call: "ReturnNode",
         examine: subject::node,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -239,6 +265,7 @@ static ALL: [Action; 15] = [
         ],
         call: "AddDisk",
         examine: subject::node,
+        refusal: None,
         destroys: false,
     },
     Action {
@@ -254,6 +281,7 @@ static ALL: [Action; 15] = [
         )],
         call: "ReplaceDisk",
         examine: subject::disk,
+        refusal: None,
         destroys: true,
     },
 ];

@@ -57,7 +57,7 @@ impl Form {
             is_first = true;
             let draft: Draft<'_> = self.draft(typed);
             let outcome: Outcome = match self.check(source, &draft, typed.get("confirm")) {
-                Ok(words) => runner.run(&words),
+                Ok(words) => runner.run(&words, self.action.refusal),
                 Err(why) => Outcome::Refused(Complaint::new(&why)),
             };
             if !matches!(outcome, Outcome::Refused(_)) {

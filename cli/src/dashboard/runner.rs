@@ -23,23 +23,26 @@ pub(super) struct Complaint {
 }
 
 impl Complaint {
-    /// From an error as the command line reports it. Engines append their remedies after a semicolon.
-    pub(super) fn new(report: &str) -> Self {
-        let error: &str = report.rsplit_once("\nerror: ").map_or(report, |(_, last)| last);
-        let error: &str = error.trim_start_matches("error: ");
-        let (what, remedy): (&str, &str) = error.split_once("\n  try: ").unwrap_or((error, ""));
-        let (facts, advice): (Vec<_>, Vec<_>) = what
-            .split("; ")
-            .enumerate()
-            .partition(|(index, clause)| *index == 0 || !(clause.contains("--") || clause.contains("cairn ")));
-        let mut sentence: String = Vec::from_iter(facts.into_iter().map(|(_, clause)| clause)).join("; ");
+    pub(super) fn new(what: &str) -> Self {
+        let mut sentence: String = format!("{}.", what.trim_end_matches('.'));
         if let Some(first) = sentence.get_mut(..1) {
             first.make_ascii_uppercase();
         }
-        let advice = advice.into_iter().map(|(_, clause)| clause).chain([remedy]);
         Self {
-            sentence: format!("{}.", sentence.trim_end_matches('.')),
-            advice: advice.filter(|text| !text.is_empty()).map(str::to_owned).collect(),
+            sentence,
+            advice: Vec::new(),
+        }
+    }
+
+    /// From what a command has written to stderr. With `own` words for it, all of that is advice.
+    fn of_command(stderr: &str, own: Option<&str>) -> Self {
+        // These are the lines of `report`. Warnings may stand before them.
+        let line = |start: &str| stderr.lines().rev().find_map(|line| line.strip_prefix(start));
+        let what: &str = line("error: ").unwrap_or(stderr);
+        let advice = own.map(|_| what).into_iter().chain(line("  try: "));
+        Self {
+            advice: advice.map(str::to_owned).collect(),
+            ..Self::new(own.unwrap_or(what))
         }
     }
 }
@@ -52,7 +55,8 @@ impl Runner {
         Self(global.flags())
     }
 
-    pub(super) fn run(&self, words: &[String]) -> Outcome {
+    /// `refusal` has the page's own words for one kind of failure.
+    pub(super) fn run(&self, words: &[String], refusal: Option<(Kind, &str)>) -> Outcome {
         let ran = std::env::current_exe().and_then(|program| {
             Command::new(program)
                 .args(&self.0)
@@ -65,13 +69,13 @@ impl Runner {
             Err(error) => return Outcome::Refused(Complaint::new(&format!("the command cannot be started: {error}"))),
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
+        let is = |kind: Kind| status.code() == Some(exit_code(kind).into());
+        let own: Option<&str> = refusal.filter(|(kind, _)| is(*kind)).map(|(_, sentence)| sentence);
         match status.code() {
             Some(0) => Outcome::Done(text(&[stdout, stderr].concat())),
             None => Outcome::Unconfirmed(Complaint::new("the command was killed")),
-            Some(code) if code == i32::from(exit_code(Kind::Unavailable)) => {
-                Outcome::Unconfirmed(Complaint::new(&text(&stderr)))
-            }
-            Some(_) => Outcome::Refused(Complaint::new(&text(&stderr))),
+            _ if is(Kind::Unavailable) => Outcome::Unconfirmed(Complaint::of_command(&text(&stderr), own)),
+            _ => Outcome::Refused(Complaint::of_command(&text(&stderr), own)),
         }
     }
 }
@@ -81,11 +85,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_and_commands_stay_out_of_the_sentence() {
-        let told = Complaint::new(
-            "warning: slow\nerror: cannot delete 'v': it is attached; it is busy; add --force\n  try: `cairn volume list`",
+    fn remedies_for_the_command_line_stay_out_of_the_sentence() {
+        let stderr: &str = "warning: slow\nerror: cannot delete 'v'\n  try: --force";
+        let (plain, own) = (
+            Complaint::of_command(stderr, None),
+            Complaint::of_command(stderr, Some("It is in use")),
         );
-        assert_eq!(told.sentence, "Cannot delete 'v': it is attached; it is busy.");
-        assert_eq!(told.advice, ["add --force", "`cairn volume list`"]);
+        assert_eq!(
+            (plain.sentence.as_str(), plain.advice.join("|").as_str()),
+            ("Cannot delete 'v'.", "--force")
+        );
+        assert_eq!(
+            (own.sentence.as_str(), own.advice.join("|").as_str()),
+            ("It is in use.", "cannot delete 'v'|--force")
+        );
     }
 }

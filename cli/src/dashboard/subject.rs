@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_api::client::STANDBY;
 use cairn_api::control as api;
 use cairn_api::labels;
 use cairn_api::reserved::Owner;
@@ -160,12 +161,18 @@ pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<
         return Ok(subject);
     }
     subject.add_fate(source, &volume.name, "")?;
-    subject.terms.extend(volume.replication.iter().map(|own| {
-        format!(
-            "It is a member of the copy {}, which cannot replicate it once it is deleted.",
+    if let Some(own) = &volume.replication {
+        if volume.attached_to.as_deref() == Some(STANDBY) {
+            subject.obstacle = Some(format!(
+                "This volume is a standby of the copy {}. Release it from that first.",
+                own.copy
+            ));
+        }
+        subject.terms.push(format!(
+            "It is a member of the copy {}. Unless you remove it from there, the copy stops for its other volumes too.",
             own.copy
-        )
-    }));
+        ));
+    }
     let request = api::ListSnapshotsRequest {
         volume: volume.name.clone(),
         without_space: true,

@@ -66,6 +66,7 @@ impl Visitor {
         cairn("copy create nas/books ledger")?;
         self.visit(&["Replication"], "ledger\tPrimary in copy books", "replication")?;
         self.visit(&["ledger"], "cairn volume points ledger", "points")?;
+        self.visit(&["Delete"], "a member of the copy books", "delete-member")?;
         self.browser.click("Bin")?;
         cairn("copy delete nas/books")?;
         cairn("volume delete ledger --force")?;

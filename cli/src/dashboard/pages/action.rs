@@ -55,7 +55,7 @@ fn alert(heading: &str, complaint: &Complaint) -> Markup {
             h2 { (heading) }
             p { (prose(&complaint.sentence)) }
             @if !complaint.advice.is_empty() {
-                details { summary { "On the command line" } @for text in &complaint.advice { p { (prose(text)) } } }
+                details { summary { "What the command said" } @for text in &complaint.advice { p { (prose(text)) } } }
             }
         }
     }
