@@ -1382,6 +1382,9 @@ pub struct DeleteVolumeRequest {
     /// deletion cannot be undone although neither `now` nor a retention of 0 asks for that.
     #[prost(bool, tag = "4")]
     pub check_loss: bool,
+    /// If not 0, fails the request with ALREADY_EXISTS unless the volume of that name has this ID.
+    #[prost(uint64, tag = "20")]
+    pub volume_id: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2118,6 +2121,9 @@ pub struct DeleteSnapshotRequest {
     /// nor a retention of 0 asks for that.
     #[prost(bool, tag = "4")]
     pub check_loss: bool,
+    /// If not 0, fails the request with ALREADY_EXISTS unless the snapshot of that name has this ID.
+    #[prost(uint64, tag = "20")]
+    pub snapshot_id: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
