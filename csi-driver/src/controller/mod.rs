@@ -8,6 +8,7 @@
 //! `OUT_OF_RANGE`.
 
 mod backups;
+mod claim_note;
 mod content;
 mod freeze;
 mod group;
@@ -162,13 +163,16 @@ impl ControllerService {
             None => make(wanted).await?,
         };
         crate::compat::complete(&self.engines, &volume, &spec).await?;
+        let volume_context: HashMap<String, String> = context(&parameters, is_shared);
+        let note: Option<String> = claim_note::of(&request.parameters, &uses, &volume_context);
+        claim_note::store(&self.engines, &volume, note).await;
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
             capacity_bytes: signed(volume.size_bytes),
             accessible_topology: place::accessible(&volume, is_local, request.accessibility_requirements.as_ref()),
             volume_id: volume.name,
             content_source: request.volume_content_source.clone(),
-            volume_context: context(&parameters, is_shared),
+            volume_context,
         })
     }
 

@@ -15,7 +15,7 @@ use crate::engine::Engines;
 use crate::sector::SectorSize;
 
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
-const SIDECARS: &str = "csi.storage.k8s.io/";
+pub(super) const SIDECARS: &str = "csi.storage.k8s.io/";
 /// Also the key in a volume's context, where the operator finds it.
 pub(super) const GROW_UP_TO: &str = "growUpTo";
 const MKFS_OPTIONS: &str = "mkfsOptions";

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_api::claims::PROVISIONED_FOR;
 use cairn_backup::parse_instant;
 use cairn_client::Kind;
 use serde_json::{Value, json};
@@ -73,16 +74,20 @@ pub(super) fn ambiguous(found: &[DeletedVolume]) -> BTreeSet<&str> {
 }
 
 /// The PVCs of another namespace than the present one of that name, or if there is none, than the one that had it last. An earlier
-/// release has not noted the uid, and nothing can be said of its volumes.
+/// release has not noted the uid, and nothing can be said of its volumes. Neither has the CSI driver, so its notes go by the time.
 pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeSet<&'a str> {
     let owner_of = |own: &DeletedVolume| note(own)["namespaceUid"].as_str().map(str::to_owned);
     let owner: Option<String> = present["metadata"]["uid"]
         .as_str()
         .map(str::to_owned)
         .or_else(|| owner_of(found.last()?));
+    let created: Option<u64> = present["metadata"]["creationTimestamp"]
+        .as_str()
+        .and_then(|time| parse_instant(time).ok());
+    let is_earlier = |own: &DeletedVolume| note(own)[PROVISIONED_FOR].is_string() && created >= Some(own.deleted);
     let others = found
         .iter()
-        .filter(|own| owner_of(own).is_some_and(|uid| Some(uid) != owner));
+        .filter(|own| is_earlier(own) || owner_of(own).is_some_and(|uid| Some(uid) != owner));
     others.map(|own| own.claim.as_str()).collect()
 }
 
@@ -142,6 +147,12 @@ mod tests {
             ["b", "c"].into()
         );
         assert_eq!(foreign(&all, &Value::Null), ["b"].into());
+        let unseen = [(1, "old"), (9, "new")].map(|(deleted, claim)| DeletedVolume {
+            manifest: json!({PROVISIONED_FOR: claim}).to_string(),
+            ..entry(deleted, claim, None)
+        });
+        let present = json!({"metadata": {"uid": "it", "creationTimestamp": "1970-01-01T00:00:05Z"}});
+        assert_eq!(foreign(&unseen, &present), ["old"].into());
         assert_eq!(
             namespace_object(&all, "shop", "it")["metadata"]["annotations"],
             json!({"range": "new", CREATED_FOR: "it"})

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_api::claims::PROVISIONED_FOR;
 use cairn_api::units::ByteSize;
 use cairn_client::Kind;
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ async fn retain(pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
     .await
 }
 
-/// Needs no engine, and comes before any refusal: an encrypted volume would be gone for good when its pod restarts.
+/// Needs no engine, and comes before any refusal: a volume with a retention of 0 would be gone for good when its pod restarts.
 pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> Result<(), Error> {
     let all_go: bool = is_terminating(&namespaces(pass).get(&pass.namespace).await?);
     for claim in Objects::claims(pass.client, &pass.namespace).list().await? {
@@ -154,7 +155,8 @@ fn check(scene: &Scene, own: &DeletedVolume) -> Result<(), Error> {
             remedy,
         ))
     };
-    if !note(own).is_object() {
+    // While the PVC exists, the operator is about to note all of it.
+    if !note(own).is_object() || note(own)[PROVISIONED_FOR].is_string() && is_bound(volume, claim) {
         let kind: Kind = if is_bound(volume, claim) {
             Kind::Unavailable
         } else {
@@ -290,6 +292,12 @@ pub(super) async fn make(
         if is_taken(scene, own) || is_terminating(claim) {
             own.displaces = Some(uid(claim).to_owned());
             warnings.insert(describe(pass, scene, own, &pods).await?);
+        }
+        if note(own)[PROVISIONED_FOR].is_string() {
+            warnings.insert(format!(
+                "PVC {} comes back without its StorageClass, labels and annotations, which the operator had not noted",
+                own.claim
+            ));
         }
     }
     if scene.namespace.is_null() {

@@ -1,5 +1,6 @@
 //! What there is of a namespace: its PVCs, their PersistentVolumes, and the volumes that it can get back.
 
+use cairn_api::claims::PROVISIONED_FOR;
 use cairn_api::control::{BinEntry, DeleteVolumeRequest, ListBinRequest, UndeleteVolumesRequest, Volume};
 use cairn_api::labels::{CLAIM, DRIVER};
 use cairn_backup::{now_unix_s, parse_instant};
@@ -41,17 +42,28 @@ fn is_released(volume: &Value, policy: &str) -> bool {
     volume["spec"]["claimRef"]["uid"].is_string() && volume["spec"]["persistentVolumeReclaimPolicy"] == policy
 }
 
-/// Whether somebody has given a PVC other content than this PersistentVolume's, as a migration, a repair or a restore does. Its predecessor
-/// was not deleted by mistake.
+/// Whether somebody has bound a PVC to another PersistentVolume than this one, as a migration or a repair does. Its predecessor was not
+/// deleted by mistake. A `dataSource` shows no such intent: a deployment tool applies it again with the rest of the manifest.
 fn is_deliberate(claim: &Value, volume: &Value) -> bool {
     let is_chosen: bool = claim["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"].is_null();
     let named: &Value = &claim["spec"]["volumeName"];
-    *named != volume["metadata"]["name"]
-        && (claim["spec"]["dataSource"].is_object() || (named.is_string() && is_chosen))
+    *named != volume["metadata"]["name"] && named.is_string() && is_chosen
+}
+
+/// NAMESPACE/NAME of a volume's last PVC, by its label, or else by the CSI driver's note.
+fn last_user(label: Option<&String>, manifest: &str) -> Option<String> {
+    let noted = || {
+        Some(
+            serde_json::from_str::<Value>(manifest).ok()?[PROVISIONED_FOR]
+                .as_str()?
+                .to_owned(),
+        )
+    };
+    label.filter(|claim| !claim.is_empty()).cloned().or_else(noted)
 }
 
 fn is_last_user(volume: &Volume, namespace: &str, claim: &str) -> bool {
-    volume.labels.get(CLAIM) == Some(&format!("{namespace}/{claim}"))
+    last_user(volume.labels.get(CLAIM), &volume.claim_manifest) == Some(format!("{namespace}/{claim}"))
 }
 
 pub(super) fn used_bytes(volume: &Volume) -> Option<u64> {
@@ -80,8 +92,8 @@ pub(super) async fn move_to_bin(pass: &Pass<'_>, volume: &str) -> Result<(), Err
 }
 
 fn binned(entry: BinEntry, namespace: &str) -> Option<DeletedVolume> {
-    let claim: &str = entry
-        .claim
+    let user: String = last_user(Some(&entry.claim), &entry.claim_manifest)?;
+    let claim: &str = user
         .strip_prefix(namespace)?
         .strip_prefix('/')
         .filter(|_| entry.snapshot_id == 0)?;
@@ -255,7 +267,7 @@ impl Scene {
         })
     }
 
-    /// Moves their volumes to the bin, which an encrypted one would bypass. The engines decide whether the provisioner was first.
+    /// Moves their volumes to the bin, which one with a retention of 0 would bypass. The engines decide whether the provisioner was first.
     pub(super) async fn intercept(&self, pass: &Pass<'_>, wanted: &Deletions, is_trusted: bool) {
         for object in self.going(wanted) {
             let Ok(volume) = reverts::get(pass, handle(object)).await else {
@@ -316,6 +328,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_pvc_that_only_the_driver_has_noted_is_found() {
+        let entry = BinEntry {
+            claim_manifest: json!({PROVISIONED_FOR: "shop/data"}).to_string(),
+            ..BinEntry::default()
+        };
+        assert_eq!(binned(entry.clone(), "shop").unwrap().claim, "data");
+        assert!(binned(entry, "other").is_none());
+    }
+
+    #[test]
     fn a_retained_volume_comes_back_if_it_was_released_recently_or_is_named() {
         let [claim, mut volume]: [Value; 2] = crate::fakes::bound_claim("shop", "data", "orders");
         volume["status"] = json!({"phase": "Released", "lastPhaseTransitionTime": "1970-01-01T00:00:10Z"});
@@ -343,6 +365,8 @@ mod tests {
         reapplied["spec"]["volumeName"] = volume["metadata"]["name"].clone();
         assert_eq!(deleted_at("Retain", &[reapplied], json!({}), 20), Some(10));
         next["metadata"]["annotations"] = json!({"pv.kubernetes.io/bound-by-controller": "yes"});
+        assert_eq!(deleted_at("Retain", &[next.clone()], json!({}), 20), Some(10));
+        next["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "template"});
         assert_eq!(deleted_at("Retain", &[next], json!({}), 20), Some(10));
         assert_eq!(deleted_at("Delete", &[], json!({}), 20), None);
         assert_eq!(deleted_at("Retain", &[], json!({}), later), None);
