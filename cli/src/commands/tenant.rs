@@ -55,11 +55,11 @@ fn changed(mut own: api::Quota, args: &QuotaArgs) -> api::Quota {
 }
 
 async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<(), CliError> {
-    let known: Option<api::Quota> = list(context, name)
-        .await?
-        .into_iter()
+    let before: Vec<api::Tenant> = list(context, name).await?;
+    let known: Option<api::Quota> = before
+        .iter()
         .find(|own| own.name == name)
-        .and_then(|own| own.quota);
+        .and_then(|own| own.quota.clone());
     match (&known, args) {
         (None, None) => {
             return Err(CliError::new(
@@ -95,6 +95,12 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
             client.set_quota(request.clone()).await
         })
         .await?;
+    if args.is_none() {
+        let removed: String = crate::views::View::table(&TenantListView::new(before));
+        remark(&format!(
+            "Removed this quota, which `cairn tenant set` can set again:\n{removed}"
+        ));
+    }
     if let Some(own) = &request.quota
         && (own.allowed_pools.is_some() || own.limits.keys().any(|resource| quota::pool_of(resource).is_some()))
         && let Ok(listed) = context
