@@ -117,7 +117,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         verify::expect_clean(&read.mismatches)?;
         ensure!(read.blocks > 0, "nothing was read");
     }
-    stalls::ok(|| cluster.cairn().args(["volume", "delete", "w"]))?;
+    stalls::ok(|| cluster.cairn().args(["volume", "delete", "w", "--now"]))?;
     ensure!(versions(&cluster)? == [(4, 1)], "{:?}", versions(&cluster)?);
     Ok(())
 }
@@ -131,7 +131,11 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     client.write(0, &[5; 4096])?;
     client.disconnect()?;
     cluster.json(&["snapshot", "create", "gone", "--name", "last"])?;
-    stalls::ok(|| cluster.cairn().args(["volume", "delete", "gone", "--keep-snapshots"]))?;
+    stalls::ok(|| {
+        cluster
+            .cairn()
+            .args(["volume", "delete", "gone", "--keep-snapshots", "--now"])
+    })?;
     keys::write(cluster.dir(), 2)?;
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(2, 1)], "{:?}", versions(&cluster)?);
@@ -145,7 +149,7 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     ensure!(reader.read(0, 4096)? == [5; 4096], "the snapshot shows another content");
     // Clones need no key of what they were made of: nothing is left under it when nobody can open that any more.
     cluster.json(&["volume", "clone", "gone@last", "found"])?;
-    cluster.json(&["snapshot", "delete", "gone", "last"])?;
+    cluster.json(&["snapshot", "delete", "gone", "last", "--now"])?;
     keys::write(cluster.dir(), 3)?;
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(3, 1)], "{:?}", versions(&cluster)?);

@@ -150,7 +150,8 @@ fn the_status_says_which_snapshot_keeps_the_versions_and_a_backup_warns() -> Res
         let restored = Client::connect(&cluster.engines[0].nbd_tcp(), "restored")?.read(forge::OFFSET, 4096)?;
         ensure!(restored == forge::original(), "the backup has the other version");
 
-        run("snapshot delete v@difference-2")?;
+        let warning = run("snapshot delete v@difference-2")?.stderr;
+        ensure!(warning.contains("kept the version of each"), "{warning}");
         fails_with(cluster, "status", "v (no snapshot keeps their versions")
     })
 }

@@ -69,16 +69,23 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
 }
 
 #[test]
-fn a_volume_in_the_bin_waits_for_its_lost_node_until_that_is_removed() -> Result<()> {
+fn a_volume_in_the_bin_waits_for_its_lost_node_even_if_that_is_removed() -> Result<()> {
     with_fresh(&options(4, Some(3)), |cluster| {
         cairn(cluster, "volume create ledger --size 8MiB --replicas 1 --near d")?;
         cairn(cluster, "volume delete ledger")?;
         cluster.engines[3].kill()?;
         until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
         ensure!(cairn(cluster, "bin list")?.contains("ledger"));
-        cairn(cluster, "cluster remove d")?;
+        refused(
+            cluster,
+            "cluster remove d",
+            "volume 'ledger' in the bin has no other replica",
+        )?;
+        cairn(cluster, "cluster remove d --force")?;
         until_said(cluster, "status", |said| said.contains("All is well"))?;
-        until_said(cluster, "bin list", |said| !said.contains("ledger"))?;
+        cluster.engines[3].start()?;
+        cairn(cluster, "volume undelete ledger")?;
+        until_said(cluster, "volume show ledger", |said| said.contains("healthy"))?;
         Ok(())
     })
 }
@@ -122,6 +129,12 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         cairn(cluster, "volume create f --size 8MiB --replicas 1 --pool fast")?;
         refused(cluster, &format!("disk move {second} --pool default"), "volume 'f'")?;
         cairn(cluster, "volume delete f")?;
+        refused(
+            cluster,
+            &format!("disk remove {second}"),
+            "`cairn bin empty f` purges it",
+        )?;
+        cairn(cluster, "bin empty f --yes")?;
         File::options().write(true).open(&path)?.set_len(1 << 30)?;
         until_said(cluster, "disk list", |said| {
             said.lines()

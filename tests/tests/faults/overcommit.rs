@@ -26,13 +26,19 @@ fn no_request_takes_a_pool_past_its_limit() -> Result<()> {
         });
         let made: Vec<usize> = results.iter().flatten().copied().collect();
         ensure!(made.len() == 2, "{results:?}");
-        create(made[0])?;
+        cairn(
+            cluster,
+            &format!("volume create v{} --size 400MiB --keep-existing", made[0]),
+        )?;
         let limit: &str = "overcommit limit of pool 'default'";
         refused(cluster, &format!("volume resize v{} --size 800MiB", made[0]), limit)?;
         refused(cluster, &format!("volume clone v{} copy", made[0]), limit)?;
         cairn(cluster, "volume create single --size 400MiB --replicas 1")?;
         refused(cluster, "volume replicas single --count 3", limit)?;
-        cairn(cluster, &format!("volume delete v{} --now", made[1]))?;
-        cairn(cluster, "volume replicas single --count 3").map(drop)
+        cairn(cluster, &format!("volume delete v{}", made[1]))?;
+        cairn(cluster, "volume replicas single --count 3")?;
+        refused(cluster, &format!("volume undelete v{}", made[1]), limit)?;
+        cairn(cluster, "volume delete single")?;
+        cairn(cluster, &format!("volume undelete v{}", made[1])).map(drop)
     })
 }

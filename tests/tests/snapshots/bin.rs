@@ -1,7 +1,8 @@
-//! Deleted volumes and snapshots come back from the bin, and never take space that is needed.
+//! Deleted volumes and snapshots come back from the bin, and give way only to what waits for their space.
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
@@ -50,7 +51,7 @@ fn volumes_of_one_name_and_their_snapshots_come_back() -> Result<()> {
 }
 
 #[test]
-fn an_encrypted_volume_keeps_its_key_only_if_asked_and_is_rewrapped_there() -> Result<()> {
+fn an_encrypted_volume_keeps_its_key_in_the_bin_and_is_rewrapped_there() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(
         &ClusterOptions {
             engines: 1,
@@ -58,7 +59,7 @@ fn an_encrypted_volume_keeps_its_key_only_if_asked_and_is_rewrapped_there() -> R
         },
         |_| Ok(()),
     )?;
-    for (name, flag) in [("erased", "--force"), ("kept", "--bin")] {
+    for (name, flag) in [("erased", "--now"), ("kept", "--force")] {
         typed(
             cluster,
             &format!("volume create {name} --size 1MiB --replicas 1 --encrypted"),
@@ -82,54 +83,186 @@ fn an_encrypted_volume_keeps_its_key_only_if_asked_and_is_rewrapped_there() -> R
     Ok(())
 }
 
+/// A field of the first disk, in MiB.
+fn mib(cluster: &Cluster, field: &str) -> Result<u64> {
+    Ok(typed(cluster, "disk list")?["disks"][0][field]
+        .as_u64()
+        .context("no size")?
+        >> 20)
+}
+
+/// The volumes for which the audit log has this call.
+fn audited(cluster: &Cluster, call: &str) -> Result<Vec<Value>> {
+    let log: Value = typed(cluster, "audit")?;
+    let changes = log["changes"].as_array().context("no changes")?.iter();
+    Ok(changes
+        .filter(|own| own["call"] == call)
+        .map(|own| own["asked"]["volume"].clone())
+        .collect())
+}
+
+/// Writes wait for as long as they do by default.
+fn small(engines: usize) -> ClusterOptions {
+    ClusterOptions {
+        engines,
+        disk_bytes: 130 << 20,
+        full_wait_s: None,
+        ..ClusterOptions::default()
+    }
+}
+
 #[test]
-fn a_full_bin_counts_as_free_and_gives_way_to_writes_oldest_first() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            disk_bytes: 256 << 20,
-            ..ClusterOptions::default()
-        },
-        |cluster| {
-            let mib = |field: &str| -> Result<u64> {
-                Ok(typed(cluster, "disk list")?["disks"][0][field]
-                    .as_u64()
-                    .context("no size")?
-                    >> 20)
-            };
-            let fifth: u64 = mib("capacity_bytes")? / 5;
-            for name in ["old", "new", "live"] {
-                cluster.create_volume(name, 1 << 30)?;
-                fill(cluster, name, 0..fifth, 1)?;
-            }
-            for line in [
-                "volume delete old",
-                "volume delete new",
-                "snapshot create live --name s",
-            ] {
-                typed(cluster, line)?;
-            }
-            fill(cluster, "live", 0..fifth, 2)?;
-            typed(cluster, "snapshot delete live s")?;
-            wait::until("the bin counts as free", TIMEOUT, || {
-                (mib("used_bytes")? == fifth).then_some(()).context("it does not")
-            })?;
-            fill(cluster, "live", fifth..2 * fifth, 2)?;
-            wait::until("the oldest is purged", TIMEOUT, || {
-                ids(cluster, "old")?.is_empty().then_some(()).context("it is there")
-            })?;
-            ensure!(ids(cluster, "new")?.len() == 1, "more was purged than needed");
-            fill(cluster, "live", 2 * fifth..9 * fifth / 2, 2)
-        },
-    )
+fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Result<()> {
+    with_fresh(&small(1), |cluster| {
+        let largest = || {
+            Ok::<_, anyhow::Error>(
+                typed(cluster, "disk pools --replicas 1")?["pools"][0]["largest_volume_bytes"].as_u64(),
+            )
+        };
+        let (part, empty) = (
+            mib(cluster, "capacity_bytes")? * 9 / 20,
+            largest()?.context("no figure")?,
+        );
+        for name in ["old", "new"] {
+            typed(cluster, &format!("volume create {name} --size 1GiB --replicas 1"))?;
+            fill(cluster, name, 0..part, 1)?;
+            typed(cluster, &format!("volume delete {name}"))?;
+        }
+        wait::until("the bin counts as free", TIMEOUT, || {
+            ensure!(mib(cluster, "used_bytes")? == 0 && largest()? > Some(empty * 9 / 10));
+            Ok(())
+        })?;
+        typed(cluster, "volume create live --size 1GiB --replicas 1")?;
+        fill(cluster, "live", 0..1, 2)?;
+        ensure!(
+            typed(cluster, "bin list")?["entries"][1].is_object(),
+            "nothing has waited"
+        );
+        fill(cluster, "live", 1..part / 2, 2)?;
+        wait::until("the purge is audited", TIMEOUT, || {
+            ensure!(audited(cluster, "PurgeEarly")? == ["old"]);
+            Ok(())
+        })?;
+        typed(cluster, "volume undelete new")?;
+        holds(cluster, "new", 0..part, 1)
+    })
+}
+
+/// Two disks fill up, of which at most one has the leader of the volume that writes.
+#[test]
+fn full_disks_shed_their_replicas_of_a_deleted_volume_which_regrows_when_it_is_undeleted() -> Result<()> {
+    with_fresh(&small(3), |cluster| {
+        let part: u64 = mib(cluster, "capacity_bytes")? / 3;
+        for (name, options) in [
+            ("deleted", "3"),
+            ("on-b", "1 --near b"),
+            ("on-c", "1 --near c"),
+            ("live", "3 --near a"),
+        ] {
+            typed(
+                cluster,
+                &format!("volume create {name} --size 1GiB --replicas {options}"),
+            )?;
+            fill(cluster, name, 0..if name == "live" { 1 } else { part }, 1)?;
+        }
+        typed(cluster, "volume delete deleted")?;
+        fill(cluster, "live", 1..part + 4, 2)?;
+        wait::until("two replicas are shed", TIMEOUT, || {
+            ensure!(audited(cluster, "ShedReplica")? == ["deleted"; 2]);
+            Ok(())
+        })?;
+        for line in ["volume delete live --now", "volume undelete deleted"] {
+            typed(cluster, line)?;
+        }
+        holds(cluster, "deleted", 0..part, 1)?;
+        wait::until("it has regrown", TIMEOUT, || {
+            ensure!(cluster.volume("deleted")?["replicas"][2].is_object());
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn the_bin_yields_to_a_new_replica_on_the_disk_that_needs_it() -> Result<()> {
+    with_fresh(&small(3), |cluster| {
+        let part: u64 = mib(cluster, "capacity_bytes")? / 10;
+        for (name, node, parts) in [("live", "a", 4), ("in-the-way", "b", 7), ("beside", "c", 1)] {
+            typed(
+                cluster,
+                &format!("volume create {name} --size 1GiB --replicas 1 --near {node}"),
+            )?;
+            fill(cluster, name, 0..(parts * part + 4), 1)?;
+        }
+        for name in ["beside", "in-the-way"] {
+            typed(cluster, &format!("volume delete {name}"))?;
+        }
+        wait::until("it has three replicas", TIMEOUT, || {
+            typed(cluster, "volume replicas live --count 3")
+        })?;
+        wait::until("the purge is audited", TIMEOUT, || {
+            ensure!(audited(cluster, "PurgeEarly")? == ["in-the-way"]);
+            Ok(())
+        })?;
+        typed(cluster, "volume undelete beside").map(drop)
+    })
+}
+
+#[test]
+fn a_snapshot_shows_what_it_keeps_beside_a_deleted_one() -> Result<()> {
+    with_keys(|cluster| {
+        cluster.create_volume("weekly", 1 << 20)?;
+        fill(cluster, "weekly", 0..1, 1)?;
+        for name in ["monday", "tuesday", "wednesday"] {
+            typed(cluster, &format!("snapshot create weekly --name {name}"))?;
+        }
+        fill(cluster, "weekly", 0..1, 2)?;
+        for name in ["tuesday", "wednesday"] {
+            typed(cluster, &format!("snapshot delete weekly@{name}"))?;
+        }
+        wait::until("it shows", TIMEOUT, || {
+            let monday: Value = typed(cluster, "snapshot show weekly@monday")?;
+            ensure!(
+                monday["kept_bytes"] == 1 << 20 && monday["exclusive_bytes"] == 1 << 20,
+                "{monday}"
+            );
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn a_refused_deletion_names_a_client_that_only_its_own_engine_knows() -> Result<()> {
+    with_keys(|cluster| {
+        // At most one of the two engines leads the meta group.
+        for (name, engine) in [("via-b", 1), ("via-c", 2)] {
+            typed(
+                cluster,
+                &format!("volume create {name} --size 1MiB --replicas 1 --near a"),
+            )?;
+            let address: String = cluster.engines[engine].control_address();
+            let attached: Value = typed(
+                cluster,
+                &format!("volume attach {name} --client {name}-db --engine {address}"),
+            )?;
+            let export: &str = attached["export"].as_str().context("no export")?;
+            let mut client: Client = Client::connect(&cluster.engines[engine].nbd_tcp(), export)?;
+            client.write(0, &[1; 4096])?;
+            refused(
+                cluster,
+                &format!("volume delete {name}"),
+                &format!("client '{name}-db'"),
+            )?;
+        }
+        Ok(())
+    })
 }
 
 #[test]
 fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<()> {
     with_fresh(
         &ClusterOptions {
-            engines: 1,
             disk_bytes: 256 << 20,
-            ..ClusterOptions::default()
+            ..small(1)
         },
         |cluster| {
             let all = |lines: &[&str]| lines.iter().try_for_each(|line| typed(cluster, line).map(drop));
@@ -153,6 +286,11 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
                 "volume delete precious",
             ])?;
             fill(cluster, "busy", 0..part, 2)?;
+            ensure!(
+                typed(cluster, "bin list")?["entries"][2].is_object(),
+                "nothing has waited"
+            );
+            fill(cluster, "busy", part..part * 3 / 2, 2)?;
             wait::until("the snapshots are purged", TIMEOUT, || {
                 typed(cluster, "bin list")?["entries"][1]
                     .is_null()
@@ -166,12 +304,12 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
                     .context("none")?
                     .to_owned())
             })?;
-            fill(cluster, "busy", 0..part, 3)?;
+            fill(cluster, "busy", 0..part / 2, 3)?;
             ensure!(
                 cluster.run(&["volume", "revert", "busy", "--to", &point])?.code != Some(0),
                 "a revert without space begins"
             );
-            fill(cluster, "busy", part..part * 3 / 2, 3)?;
+            fill(cluster, "busy", part * 3 / 2..part * 2, 3)?;
             all(&["volume undelete precious"])
         },
     )

@@ -211,7 +211,7 @@ fn a_clone_of_an_encrypted_volume_keeps_its_key_when_that_of_its_source_is_erase
         // Each has a wrapping of its own.
         keys::write(cluster.dir(), 2)?;
         cluster.cairn().args(["volume", "rewrap", "secret"]).ok()?;
-        cluster.json(&["volume", "delete", "secret", "--force"])?;
+        cluster.json(&["volume", "delete", "secret", "--force", "--now"])?;
         cluster.cairn().args(["volume", "rewrap", "again"]).ok()?;
         ensure!(!is_whole(cluster, "again")?, "nothing would be tested");
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "copy")?;

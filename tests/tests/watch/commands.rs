@@ -71,6 +71,11 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     }
     ensure!(cluster.run(&["volume", "delete", "other/data"])?.code == Some(3));
     audit_has_them_in_order(cluster)?;
+    let bound = cluster.run(&["volume", "delete", "pvc-1"])?;
+    ensure!(
+        bound.code != Some(0) && bound.stderr.contains("bound to the PVC shop/data"),
+        "{bound:?}"
+    );
     wait::until("all is well", TIMEOUT, || cluster.cairn().arg("status").ok())?;
 
     cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;

@@ -137,7 +137,7 @@ impl Visitor {
         self.visit(&["Volumes", "<script>"], "pvc-odd", "odd-volume")?;
         // The page of a deleted volume would log a 404 when it refreshes.
         browser.click("Overview")?;
-        stalls::ok(|| cluster.cairn().args(["volume", "delete", "pvc-odd"])).map(drop)
+        stalls::ok(|| cluster.cairn().args(["volume", "delete", "pvc-odd", "--force"])).map(drop)
     }
 
     /// The page does not refresh itself, and rightly warns if another engine has just missed a probe.

@@ -121,7 +121,7 @@ impl Bench {
         let seconds: Result<[f64; 2]> = read();
         worker.kill().and_then(|()| worker.wait())?;
         self.cluster
-            .json(&["volume", "delete", "early", "--force"])
+            .json(&["volume", "delete", "early", "--force", "--now"])
             .and(seconds)
     }
 }
