@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 pub enum KeyCommand {
     /// Show an engine's key service, and which master key versions the volumes depend on
     ///
-    /// You may destroy a version that is not the current one and that no volume uses. Deleted volumes whose data keys
+    /// You may destroy a version that is not the current one and that no volume uses. Purged volumes whose data keys
     /// it wrapped then become permanently unreadable, including any copies (crypto-shredding).
     #[command(after_help = "Examples:
   cairn key status
