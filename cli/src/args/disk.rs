@@ -31,9 +31,8 @@ pub enum DiskCommand {
     /// A device is usable if it is empty and not in use. To reuse a device whose data you no longer need, run
     /// `cairn disk format --force` on its node, or wipe it.
     ///
-    /// To wipe a Cairn disk, stop its engine and zero the first and the last MiB of the device: Cairn keeps a
-    /// superblock at each end, and `wipefs` does not know it. To wipe other data, use `wipefs --all` and
-    /// `blkdiscard --zeroout`.
+    /// To wipe a device, stop what uses it, and run `blkdiscard --force --zeroout`. Erasing its signatures is not
+    /// enough.
     #[command(after_help = "Examples:
   cairn disk devices
   cairn disk devices node-b

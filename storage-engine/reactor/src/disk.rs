@@ -93,16 +93,20 @@ pub fn inspect(path: &Path) -> Result<Superblock, DiskError> {
     read_superblock(path, &file, size_bytes)
 }
 
-/// What a disk holds: a file system, a partition table, a Cairn disk, or unknown data; `None` if its first MiB is zeros
-/// and nothing is known at its end.
+/// What a disk holds: a file system, a partition table, a Cairn disk, or unknown data; `None` if all of a file, or both
+/// ends and all samples of a device, are zeros.
 pub fn recognise(path: &Path) -> Result<Option<String>, DiskError> {
+    examine(path, recognise::recognise)?.map_or_else(|| examine(path, recognise::search), |found| Ok(Some(found)))
+}
+
+fn examine(path: &Path, find: fn(&File, u64) -> io::Result<Option<String>>) -> Result<Option<String>, DiskError> {
     let mut file = File::open(path).map_err(|source| DiskError::Open {
         path: path.to_owned(),
         source,
     })?;
     mirror::refuse_partition(path)?;
     let size_bytes = end_of(path, &mut file)?;
-    recognise::recognise(&file, size_bytes).map_err(|source| DiskError::Io {
+    find(&file, size_bytes).map_err(|source| DiskError::Io {
         path: path.to_owned(),
         action: "reading what it holds",
         source,
@@ -575,7 +579,7 @@ pub(crate) fn find_superblock(path: &Path, file: &File, size_bytes: u64) -> Resu
                 source: Box::new(source),
             };
         }
-        let found = recognise(&path).ok().flatten();
+        let found = examine(&path, recognise::recognise).ok().flatten();
         DiskError::NotFormatted {
             path,
             found: found.unwrap_or_else(|| crate::error::NOTHING.to_owned()),

@@ -8,11 +8,16 @@ use std::os::unix::fs::FileExt;
 
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor};
 use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock};
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
 
 use crate::aligned::AlignedBuffer;
 
 /// How much of the start is looked at.
 const START_BYTES: usize = 1 << 20;
+/// A device is too large to be read whenever it is listed, so it is sampled: at so many even distances, and so much at each place.
+const SAMPLES: u64 = 16;
+const SAMPLE_BYTES: usize = 128 << 10;
 
 /// A signature at a fixed place.
 struct Signature {
@@ -78,8 +83,60 @@ pub(crate) fn recognise(file: &File, size_bytes: u64) -> io::Result<Option<Strin
     if let Some(name) = at_end(file, size_bytes)? {
         return Ok(Some(name.to_owned()));
     }
-    let first_byte = start.iter().position(|byte| *byte != 0);
-    Ok(first_byte.map(|offset| format!("unknown data (the first byte that is not zero is at offset {offset})")))
+    Ok(unknown(start, 0))
+}
+
+/// The data behind the start of a disk in which [`recognise`] finds nothing, as when somebody has overwritten that start.
+pub(crate) fn search(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
+    if is_unfinished(read_at(file, 0, START_BYTES, size_bytes)?.as_slice()) {
+        return Ok(None);
+    }
+    if file.metadata()?.is_file() {
+        search_file(file, size_bytes)
+    } else {
+        search_device(file, size_bytes)
+    }
+}
+
+/// Reads all but the holes.
+fn search_file(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
+    let mut offset: u64 = 0;
+    loop {
+        offset = match lseek(file, offset.cast_signed(), Whence::SeekData) {
+            Err(Errno::ENXIO) => return Ok(None),
+            data => data?.cast_unsigned(),
+        };
+        if let Some(found) = unknown(read_at(file, offset, START_BYTES, size_bytes)?.as_slice(), offset) {
+            return Ok(Some(found));
+        }
+        offset += START_BYTES as u64;
+    }
+}
+
+/// Partitions and the spare superblocks of ext4 and btrfs begin at powers of two, and XFS's at even fractions.
+fn search_device(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
+    let powers = (START_BYTES.ilog2()..u64::BITS).map(|power| 1_u64 << power);
+    let fractions = (1..=SAMPLES).map(|part| size_bytes / SAMPLES * part);
+    for place in powers.take_while(|place| *place < size_bytes).chain(fractions) {
+        let offset: u64 = place.saturating_sub(SAMPLE_BYTES as u64 / 2);
+        if let Some(found) = unknown(read_at(file, offset, SAMPLE_BYTES, size_bytes)?.as_slice(), offset) {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// Describes the bytes at `offset`, unless all are zero.
+fn unknown(bytes: &[u8], offset: u64) -> Option<String> {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    // Comparing slices is many times faster than looking at each byte.
+    if bytes.chunks(ZEROS.len()).all(|block| *block == ZEROS[..block.len()]) {
+        return None;
+    }
+    let first: u64 = offset + bytes.iter().position(|byte| *byte != 0)? as u64;
+    Some(format!(
+        "unknown data (the first byte that is not zero is at offset {first})"
+    ))
 }
 
 /// Up to `length` bytes at `offset`, zeros behind the end.
@@ -263,5 +320,30 @@ mod tests {
         assert!(image(&[(first, &anchor), (first + 4096, b"x")]).is_some());
         // Torn in the middle of what it says.
         assert!(image(&[(first, &anchor[..30])]).is_some());
+    }
+
+    #[test]
+    fn data_behind_an_overwritten_start_is_found() {
+        const SIZE: u64 = 1 << 30;
+        for (offset, is_sampled) in [
+            (1 << 20, true),
+            (128 << 20, true),
+            (SIZE / 4 * 3, true),
+            (77_777_777, false),
+        ] {
+            let file = tempfile::tempfile().unwrap();
+            file.set_len(SIZE).unwrap();
+            file.write_all_at(&vec![0; 3 << 20], 0).unwrap();
+            assert_eq!(search(&file, SIZE).unwrap(), None);
+            file.write_all_at(b"x", offset).unwrap();
+            assert_eq!(recognise(&file, SIZE).unwrap(), None);
+            assert!(
+                search(&file, SIZE)
+                    .unwrap()
+                    .unwrap()
+                    .contains(&format!("offset {offset})"))
+            );
+            assert_eq!(search_device(&file, SIZE).unwrap().is_some(), is_sampled, "{offset}");
+        }
     }
 }

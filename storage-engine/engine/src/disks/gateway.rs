@@ -20,7 +20,8 @@ pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
-/// Takes the gateway's file in, making it if it is not there. One that was not finished is made anew: nothing is on it.
+/// Takes the gateway's file in, making it if it is not there. A blank one is formatted. One that has lost its superblocks
+/// is refused: it may have a replica of the meta group.
 pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<(), DiskError> {
     let path = path(data_dir);
     let refuse = |error: &dyn std::fmt::Display| {
@@ -37,9 +38,12 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<
         Err(_) => false,
     };
     if !is_made {
-        let file = File::create(&path).map_err(|error| refuse(&error))?;
-        file.set_len(DEVICE_BYTES_MIN).map_err(|error| refuse(&error))?;
-        drop(file);
+        let size = |file: File| match file.metadata()?.len() {
+            0 => file.set_len(DEVICE_BYTES_MIN),
+            _ => Ok(()),
+        };
+        let opened: std::io::Result<File> = File::options().create(true).append(true).open(&path);
+        opened.and_then(size).map_err(|error| refuse(&error))?;
         backend.format(&path, Some(1)).map_err(|error| refuse(&error))?;
     }
     let mut config = defaults.disk(path.clone(), String::new());
@@ -47,4 +51,27 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<
     config.map_memory = Some(ByteSize(LEAST_BYTES));
     disks.add(&config).map_err(|error| refuse(&error))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::disks::real::Reactors;
+
+    #[test]
+    fn a_file_without_its_superblocks_is_not_formatted() {
+        // On a disk: tmpfs has no direct I/O on all kernels.
+        let dir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let file = File::create(path(dir.path())).unwrap();
+        file.set_len(DEVICE_BYTES_MIN).unwrap();
+        file.write_all_at(b"catalogue", 5 << 20).unwrap();
+        let disks = DiskSet::inspect(Arc::new(Reactors::new(false, Duration::ZERO)), &[]);
+        let refusal = open(dir.path(), DiskDefaults::default(), &disks).unwrap_err();
+        assert!(refusal.0.contains("unknown data"), "{refusal}");
+        assert!(std::fs::read(path(dir.path())).unwrap()[5 << 20..].starts_with(b"catalogue"));
+    }
 }

@@ -122,7 +122,7 @@ fn a_disk_that_holds_something_is_formatted_only_by_force() {
 }
 
 /// Formats with `no_zero`, checks that nothing but zeros is between the ends, and returns how many bytes were written.
-fn format_without_zeros(path: &std::path::Path) -> u64 {
+fn format_without_zeros(path: &std::path::Path, force: bool) -> u64 {
     let written = || -> u64 {
         let counters: String = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         let count: Option<&str> = counters.lines().find_map(|line| line.strip_prefix("wchar: "));
@@ -132,6 +132,7 @@ fn format_without_zeros(path: &std::path::Path) -> u64 {
         size: Some(ByteSize(DISK_SIZE)),
         segment_size: Some(2 << 20),
         no_zero: true,
+        force,
         ..FormatOptions::default()
     };
     let before: u64 = written();
@@ -150,7 +151,7 @@ fn format_without_zeros(path: &std::path::Path) -> u64 {
 #[test]
 fn no_zero_only_reserves_a_new_file() {
     let bench: Bench = Bench::new();
-    assert!(format_without_zeros(&bench.path("disk")) < 1 << 20);
+    assert!(format_without_zeros(&bench.path("disk"), false) < 1 << 20);
     let blocks: u64 = bench.path("disk").metadata().unwrap().blocks();
     assert!(blocks * 512 >= DISK_SIZE, "the file has holes");
 }
@@ -162,16 +163,18 @@ fn an_existing_file_is_zeroed_except_where_zeros_were_written() {
     create("sparse").set_len(DISK_SIZE).unwrap();
     nix::fcntl::posix_fallocate(create("reserved"), 0, DISK_SIZE.cast_signed()).unwrap();
     for name in ["sparse", "reserved"] {
-        assert!(format_without_zeros(&bench.path(name)) >= DISK_SIZE, "{name}");
+        assert!(format_without_zeros(&bench.path(name), false) >= DISK_SIZE, "{name}");
     }
     let mut content: Vec<u8> = vec![0; DISK_SIZE as usize];
     std::fs::write(bench.path("blank"), &content).unwrap();
     // Only ext4 is known to map every written file with plain extents.
     let is_ext4: bool = statfs(&bench.path("blank")).unwrap().filesystem_type() == EXT4_SUPER_MAGIC;
-    assert!(format_without_zeros(&bench.path("blank")) < DISK_SIZE || !is_ext4);
+    assert!(format_without_zeros(&bench.path("blank"), false) < DISK_SIZE || !is_ext4);
     content[DISK_SIZE as usize / 2 + 7] = 1;
     std::fs::write(bench.path("used"), &content).unwrap();
-    assert!(format_without_zeros(&bench.path("used")) >= DISK_SIZE / 2);
+    let refusal = disk::format(&bench.path("used"), FormatOptions::default(), |_, _| ()).unwrap_err();
+    assert!(matches!(refusal, DiskError::Occupied { .. }), "{refusal}");
+    assert!(format_without_zeros(&bench.path("used"), true) >= DISK_SIZE / 2);
 }
 
 #[test]
