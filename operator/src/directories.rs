@@ -2,7 +2,8 @@
 //!
 //! A pod mounts the outermost directory that the image does not need itself, such as `/mnt` for `/mnt/data/cairn`, and receives later
 //! mounts below it. So the engine sees a filesystem that is mounted after it has started, and the kubelet does not create a pool's
-//! directory on the root disk meanwhile. It does create the outermost one, even if that is the pool's own. Paths are the same inside and outside.
+//! directory on the root disk meanwhile. It does create the outermost one, even if that is the pool's own, so the engine checks which filesystem it is on.
+//! Paths are the same inside and outside.
 //!
 //! Deleting a pool must not take its disks away. So a directory also stays mounted while any node reports a disk in it.
 
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use crate::crds::{PoolDirectory, StorageNode, StoragePool};
 
 /// Not in the engine's data directory, which people delete to reset a node.
-const DEFAULT_PARENT: &str = "/var/lib/cairn-pools";
+pub(crate) const DEFAULT_PARENT: &str = "/var/lib/cairn-pools";
 /// Directories of the image, whose other entries can be mounted.
 const SHARED: [&str; 3] = ["/", "/var", "/var/lib"];
 /// What is mounted anyway, or must not be hidden.

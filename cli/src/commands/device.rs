@@ -54,6 +54,7 @@ pub(crate) async fn add(context: &Context, args: &AddDiskArgs) -> Result<(), Cli
             size: Some(size.into()),
             reserve: args.reserve.map(Into::into),
             create_directory: false,
+            refuse_root_filesystem: false,
         }),
         path: path.clone(),
         pool: args.pool.clone(),

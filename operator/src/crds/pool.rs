@@ -63,6 +63,10 @@ pub(crate) struct PoolDirectory {
     #[x_kube(validation = Rule::new("!self.matches('^/(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|tmp|usr|var/(run|lock|log|tmp|lib/(cairn|containerd|kubelet)))(/|$)|^/var(/lib)?/?$')")
         .message("the system, the kubelet or the engine's state is there: choose a path such as /mnt/data/cairn or /var/lib/cairn-pools/NAME"))]
     pub(crate) path: Option<String>,
+    /// Allow a path outside /var/lib/cairn-pools to be on a node's root filesystem. By default, the node waits until another one is
+    /// mounted there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_root_filesystem: bool,
     /// The size of each node's file, such as 100Gi, or a share of its filesystem, such as 50%. It can be raised later, but not lowered.
     #[schemars(length(max = 12))]
     #[x_kube(validation = Rule::new("self.matches('^([1-9][0-9]{0,5}(Mi|Gi|Ti|M|G|T)|[1-9][0-9]?%|100%)$')")

@@ -35,6 +35,7 @@ pub(super) fn plan(
         size: Some(size.into()),
         reserve: directory.reserve.as_deref().map(|text| amount(text).into()),
         create_directory: directory.path.is_none(),
+        refuse_root_filesystem: !directory.allow_root_filesystem && !path.starts_with(directories::DEFAULT_PARENT),
     });
     for node in nodes.iter().filter(|node| selector.selects_node(&node.name_any())) {
         let (name, Some(status)) = (node.name_any(), &node.status) else {

@@ -336,7 +336,7 @@ impl Target {
     /// It keeps the path as it was given: a link in it may lead elsewhere once a filesystem is mounted.
     fn in_directory(engine: &Engine, directory: &DirectoryDisk, unnamed: bool) -> Result<Self, Status> {
         let known: Vec<DiskView> = engine.disks.views();
-        directory.provide(&known)?;
+        directory.provide(&known, &engine.config.data_dir)?;
         let target: Self = Self::of_file(engine, &directory.file())?;
         match &target.label {
             // Only a person can tell that a copy is complete.

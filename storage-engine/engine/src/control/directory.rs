@@ -2,7 +2,7 @@
 //!
 //! A directory looks empty while its filesystem is not mounted, and a new file there would fill the wrong filesystem and hide the old
 //! disk. So no file is created in a directory that does not exist, or in the place of a disk that this engine misses. A person who knows
-//! that the old file is gone for good leaves an empty one there.
+//! that the old file is gone for good leaves an empty one there. A mount point exists either way, so a pool also rules out the root filesystem.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use cairn_api::units::ByteSize;
 use tonic::Status;
 
 use crate::disks::directory::{self, Space};
+use crate::disks::mount_table::MountTable;
 use crate::disks::{DiskView, growth};
 use crate::state::Engine;
 
@@ -24,6 +25,7 @@ pub(super) struct DirectoryDisk {
     size: Amount,
     reserve: Amount,
     creates_directory: bool,
+    refuses_root_filesystem: bool,
 }
 
 impl DirectoryDisk {
@@ -43,6 +45,7 @@ impl DirectoryDisk {
             size,
             reserve: asked.reserve.and_then(api::SpaceAmount::get).unwrap_or(Amount::RESERVE),
             creates_directory: asked.create_directory,
+            refuses_root_filesystem: asked.refuse_root_filesystem,
         }))
     }
 
@@ -59,7 +62,7 @@ impl DirectoryDisk {
     }
 
     /// Creates the file, unless it is there. It blocks.
-    pub(super) fn provide(&self, known: &[DiskView]) -> Result<(), Status> {
+    pub(super) fn provide(&self, known: &[DiskView], data_dir: &Path) -> Result<(), Status> {
         let file: PathBuf = self.file();
         let length: Option<u64> = match file.metadata() {
             Ok(found) => Some(found.len()),
@@ -98,6 +101,7 @@ impl DirectoryDisk {
             .ancestors()
             .find(|path| path.exists())
             .unwrap_or(&self.directory);
+        self.check_mounted(existing, data_dir)?;
         directory::check_filesystem(existing).map_err(|reason| self.refuse(reason))?;
         let space: Space = directory::remove_unfinished(&file)
             .and_then(|()| Space::of(existing))
@@ -111,6 +115,16 @@ impl DirectoryDisk {
         directory::create_directory(&self.directory)
             .and_then(|()| directory::create(&file, size_bytes))
             .map_err(|error| self.failed(&error))
+    }
+
+    fn check_mounted(&self, existing: &Path, data_dir: &Path) -> Result<(), Status> {
+        let place: PathBuf = existing.canonicalize().map_err(|error| self.failed(&error))?;
+        if self.refuses_root_filesystem && MountTable::read().is_on_root_filesystem(&place, data_dir) {
+            return Err(self.refuse(
+                "is on the node's root filesystem: mount its own, or set the pool's spec.directory.allowRootFilesystem",
+            ));
+        }
+        Ok(())
     }
 
     /// Brings the disk to the size that was asked for.

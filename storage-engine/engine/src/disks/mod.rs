@@ -8,6 +8,7 @@ pub(crate) mod directory;
 pub mod gateway;
 pub(crate) mod growth;
 pub mod memory;
+pub(crate) mod mount_table;
 pub mod real;
 mod set;
 mod space;
