@@ -2,6 +2,7 @@
 //!
 //! [`dereference`] queries the engine, [`status`] computes the status, and [`report`] writes it. The spec is handled by [`crate::drain`].
 
+mod container;
 mod status;
 mod volumes;
 
@@ -38,7 +39,7 @@ struct ObservedNode {
     /// What the engine says, or why it does not.
     engine: Result<NodeInfo, String>,
     devices: Result<ListDevicesReply, String>,
-    /// For each of the devices, why it may be another driver's volume.
+    /// For each of the devices, why it may be the host's, or another driver's volume.
     doubts: Vec<Option<String>>,
     is_fenced: bool,
 }
@@ -129,9 +130,12 @@ async fn dereference(shared: &Shared, name: &str) -> ObservedNode {
             .map_err(|failure| failure.what),
         Err(_) => Err(String::new()),
     };
-    let doubts = devices
-        .as_ref()
-        .map(|listed| shared.volumes.doubts(name, &listed.devices));
+    let doubts = devices.as_ref().map(
+        |listed| match container::doubt(context.cache.node(name).as_deref(), listed) {
+            Some(doubt) => vec![Some(doubt); listed.devices.len()],
+            None => shared.volumes.doubts(name, &listed.devices),
+        },
+    );
     ObservedNode {
         pod,
         engine,

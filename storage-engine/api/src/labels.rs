@@ -23,6 +23,8 @@ pub const OWN_PREFIX: &str = "cairn.storage/";
 pub const SLEEPING: &str = "cairn.storage/asleep";
 /// The annotation of a claim that says when its volume last fell asleep or woke.
 pub const SLEEP_CHANGED: &str = "cairn.storage/sleep-changed";
+/// The label by which a user says that the devices of a Node are its own, although it is a container.
+pub const OWN_DEVICES: &str = "cairn.storage/own-devices";
 /// The CSI driver's name.
 pub const DRIVER: &str = "csi.cairn.storage";
 /// The Unix time in seconds since when no claim wants the volume.

@@ -24,6 +24,7 @@ use tonic::{Request, Status};
 use super::directory::DirectoryDisk;
 use crate::config::DiskConfig;
 use crate::devices::{Device, Own, whose};
+use crate::disks::mount_table::MountTable;
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
 use crate::peers::{convert, lookup, node, observe, route};
 use crate::state::Engine;
@@ -72,6 +73,7 @@ pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Statu
     let kind = |socket: &PathBuf| sysfs::text(&volume_device::file(socket));
     Ok(api::ListDevicesReply {
         volume_device: engine.config.nbd.socket.as_ref().map(kind).unwrap_or_default(),
+        in_container: MountTable::read().is_in_container(),
         devices: devices.into_iter().map(|device| message(&view, device)).collect(),
     })
 }

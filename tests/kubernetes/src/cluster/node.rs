@@ -161,6 +161,8 @@ fn services(plan: &Plan, node: &Node) -> Vec<Service> {
         program("kubelet")
             .path("--config", config.join("kubelet.json"))
             .args("--housekeeping-interval=1m")
+            // The node is a container, but unlike those of kind it does not see the machine's disks.
+            .args("--node-labels=cairn.storage/own-devices=true")
             .path("--kubeconfig", plan.kubeconfig(&node.name()))
             .args(&format!(
                 "--hostname-override {} --node-ip {}",
