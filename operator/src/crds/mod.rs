@@ -45,7 +45,7 @@ pub(crate) use kind::{Decoder, Kind, Shape};
 pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
-pub(crate) use pool::{ClaimedDevice, DeviceSelector, PoolDirectory, StoragePool, StoragePoolStatus};
+pub(crate) use pool::{ClaimedDevice, DeviceBinding, DeviceSelector, PoolDirectory, StoragePool, StoragePoolStatus};
 pub(crate) use progress::{Cause, ClaimRevert, Phase, Progress};
 pub(crate) use quota::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 pub(crate) use revert::{VolumeRevert, VolumeRevertStatus};

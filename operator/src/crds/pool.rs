@@ -85,7 +85,7 @@ pub(crate) struct PoolDirectory {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceSelector {
-    /// Device paths under /dev. Paths in /dev/disk/by-id are stable across reboots; /dev/sdb may not be.
+    /// Device paths under /dev. A path outside /dev/disk/by-id, such as /dev/sdb, stands for the first device that it claims on each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1024), inner(length(max = 256)))]
     #[x_kube(validation = Rule::new("self.all(name, name.startsWith('/dev/'))")
@@ -144,6 +144,9 @@ pub(crate) struct StoragePoolStatus {
     /// The pool's disks, up to 4,000.
     #[serde(default)]
     pub(crate) claimed: Vec<ClaimedDevice>,
+    /// The device that each listed path outside /dev/disk/by-id stands for, up to 4,000.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) bindings: Vec<DeviceBinding>,
     /// Ready: volumes can be created in the pool. Claimed: every selected device is a disk of the pool.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -160,4 +163,18 @@ pub(crate) struct ClaimedDevice {
     pub(crate) path: String,
     /// The disk's state.
     pub(crate) state: String,
+}
+
+/// A listed path that has claimed a device, and claims no other.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DeviceBinding {
+    /// The node's name.
+    pub(crate) node: String,
+    /// The node's id in the storage cluster. Another machine of that name starts afresh.
+    pub(crate) node_id: String,
+    /// The path in `selector.devices`.
+    pub(crate) name: String,
+    /// The device's path in /dev/disk/by-id. It is empty if there is none.
+    pub(crate) device: String,
 }

@@ -1,8 +1,9 @@
 //! The `StoragePool` controller: claims the devices that its selector matches, and reports the pool's status.
 //!
-//! [`dereference`] reads the `StorageNode`s, [`selector`] matches devices, [`plan`] decides which to claim, and [`apply`] claims them.
+//! [`dereference`] reads the `StorageNode`s, [`selector`] and [`bindings`] match devices, [`plan`] decides which to claim, and [`apply`] claims them.
 //! For a pool in a directory, [`directory`] makes the plan. [`report`] writes the status, including why a device was not claimed.
 
+mod bindings;
 mod directory;
 mod plan;
 mod report;
@@ -24,7 +25,7 @@ use kube::runtime::watcher;
 use self::plan::Plan;
 pub(crate) use self::selector::bytes;
 use crate::context::{Context, Error, RETRY_PAUSE};
-use crate::crds::{StorageCluster, StorageNode, StorageNodeStatus, StoragePool};
+use crate::crds::{DeviceBinding, StorageCluster, StorageNode, StorageNodeStatus, StoragePool};
 
 /// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-pool";
@@ -93,9 +94,10 @@ async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Acti
     tokio::time::sleep(Duration::from_millis(100)).await;
     let mut seen = dereference(&context).await?;
     let selector = selector::Selector::new(&pool.spec.selector, &context.cache.nodes());
+    let bound: &[DeviceBinding] = pool.status.as_ref().map_or(&[], |status| &status.bindings);
     let decide = |nodes: &[StorageNode]| match &pool.spec.directory {
         Some(wanted) => directory::plan(&name, wanted, &selector, nodes, &crate::engines::pods(&context)),
-        None => plan::plan(&name, pool.spec.claim, &selector, nodes),
+        None => plan::plan(&name, pool.spec.claim, &selector, nodes, bound),
     };
     let mut plan: Plan = decide(&seen.nodes);
     if !plan.claims.is_empty() {

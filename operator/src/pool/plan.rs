@@ -4,8 +4,9 @@ use std::borrow::Borrow;
 
 use cairn_api::control::DirectoryDisk;
 
+use super::bindings;
 use super::selector::Selector;
-use crate::crds::{ClaimedDevice, DeviceStatus, DiskStatus, StorageNode};
+use crate::crds::{ClaimedDevice, DeviceBinding, DeviceStatus, DiskStatus, StorageNode};
 
 /// The most devices that a message lists.
 const LISTED_MAX: usize = 8;
@@ -30,6 +31,8 @@ pub(super) struct Plan {
     pub(super) failed: Vec<String>,
     /// Those of them that are about to fail.
     pub(super) failing: Vec<String>,
+    /// The devices that its listed names stand for.
+    pub(super) bindings: Vec<DeviceBinding>,
     /// Devices to claim now.
     pub(super) claims: Vec<Claim>,
     /// Devices that `claim: true` would claim.
@@ -88,8 +91,15 @@ pub(super) fn listed(all: &[impl Borrow<str>]) -> String {
 }
 
 /// Nothing is claimed unless the wish says `claim`, or names the device.
-pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[StorageNode]) -> Plan {
+pub(super) fn plan(
+    pool: &str,
+    claim: bool,
+    selector: &Selector,
+    nodes: &[StorageNode],
+    bound: &[DeviceBinding],
+) -> Plan {
     let mut plan: Plan = Plan::of_disks(pool, nodes);
+    plan.bindings = bindings::update(pool, selector, nodes, bound);
     // A message lists only the first few devices, and those of selected nodes say more.
     let mut nodes: Vec<&StorageNode> = nodes.iter().collect();
     nodes.sort_by_key(|node| !selector.selects_node(node.metadata.name.as_deref().unwrap_or_default()));
@@ -97,11 +107,7 @@ pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[Storag
         let Some(status) = &node.status else { continue };
         let name = node.metadata.name.clone().unwrap_or_default();
         for device in &status.devices {
-            let is_it = |disk: &DiskStatus| {
-                disk.pool == pool
-                    && !device.disk_id.is_empty()
-                    && [&disk.id, &disk.missing_id].contains(&&device.disk_id)
-            };
+            let is_it = |disk: &DiskStatus| disk.pool == pool && bindings::is_on(disk, device);
             if status.disks.iter().any(is_it) {
                 if !device.system_partition.is_empty() && !selector.names(device) {
                     plan.on_system_disks
@@ -111,6 +117,11 @@ pub(super) fn plan(pool: &str, claim: bool, selector: &Selector, nodes: &[Storag
             }
             let words = |why: &str| format!("{} of {name} ({}): {why}", device.path, device.size);
             match judge(claim, selector, &name, device) {
+                Judgement::Claim { .. }
+                    if let Some(why) = bindings::objection(&plan.bindings, selector, &name, device) =>
+                {
+                    plan.blocked.push(words(&why));
+                }
                 Judgement::Claim { named } => plan.claims.push(Claim {
                     node: name.clone(),
                     address: status.address.clone(),
@@ -196,7 +207,7 @@ mod tests {
             node("a", &[("/dev/x", true), ("/dev/y", false)], &[]),
             node("b", &[("/dev/z", false)], &[("/dev/z", "default")]),
         ];
-        plan("default", claim, &Selector::new(&wish, &[]), &nodes)
+        plan("default", claim, &Selector::new(&wish, &[]), &nodes, &[])
     }
 
     #[test]
@@ -229,7 +240,7 @@ mod tests {
                 devices,
                 ..DeviceSelector::default()
             };
-            plan("default", true, &Selector::new(&wish, &[]), &nodes)
+            plan("default", true, &Selector::new(&wish, &[]), &nodes, &[])
         };
         let all = plan_of(&[]);
         assert_eq!(
@@ -242,6 +253,7 @@ mod tests {
             false,
             &Selector::new(&DeviceSelector::default(), &[]),
             &nodes,
+            &[],
         );
         assert_eq!((preview.candidates.len(), preview.doubtful.len()), (0, 1));
     }
@@ -255,7 +267,7 @@ mod tests {
                 devices,
                 ..DeviceSelector::default()
             };
-            let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
+            let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]);
             assert_eq!((plan.disks.len(), plan.on_system_disks.len()), (1, reported));
         }
     }
@@ -280,7 +292,7 @@ mod tests {
             devices: vec!["/dev/y".to_owned()],
             ..DeviceSelector::default()
         };
-        let plan: Plan = plan("default", false, &Selector::new(&named, &[]), &nodes);
+        let plan: Plan = plan("default", false, &Selector::new(&named, &[]), &nodes, &[]);
         assert_eq!((plan.blocked.len(), plan.failed.len()), (0, 1));
     }
 
@@ -292,7 +304,7 @@ mod tests {
             devices: vec!["/dev/y".to_owned()],
             ..DeviceSelector::default()
         };
-        let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes);
+        let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]);
         assert_eq!((plan.claims.len(), plan.blocked.len(), plan.others.len()), (0, 0, 1));
     }
 
@@ -304,7 +316,7 @@ mod tests {
             nodes: vec!["b".to_owned()],
             ..DeviceSelector::default()
         };
-        let why: String = plan("default", true, &Selector::new(&wish, &[]), &nodes).why_nothing();
+        let why: String = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]).why_nothing();
         assert!(
             why.starts_with("/dev/y of b (1 GiB): holds an ext4 filesystem"),
             "{why}"
@@ -317,5 +329,58 @@ mod tests {
         assert!(plan.claims.is_empty());
         assert_eq!(plan.blocked, ["/dev/y of a (1 GiB): holds an ext4 filesystem"]);
         assert_eq!(plan.why_nothing(), "/dev/x of a (1 GiB): it is not named");
+    }
+
+    /// Each device is its kernel name, its stable id if it has one, and whether it is a disk of the pool.
+    fn machine(id: &str, devices: &[(&str, &str, bool)]) -> [StorageNode; 1] {
+        let path = |name: &str, id: &str| match id {
+            "" => format!("/dev/{name}"),
+            id => format!("/dev/disk/by-id/{id}"),
+        };
+        let paths: Vec<(String, bool)> = devices.iter().map(|own| (path(own.0, own.1), !own.2)).collect();
+        let paths: Vec<(&str, bool)> = paths.iter().map(|(path, usable)| (path.as_str(), *usable)).collect();
+        let disks: Vec<(&str, &str)> = paths.iter().filter(|own| !own.1).map(|own| (own.0, "p")).collect();
+        let mut node: StorageNode = node("a", &paths, &disks);
+        let status: &mut StorageNodeStatus = node.status.as_mut().unwrap();
+        status.node_id = id.to_owned();
+        for (device, (name, ..)) in status.devices.iter_mut().zip(devices) {
+            device.name = (*name).to_owned();
+        }
+        [node]
+    }
+
+    #[test]
+    fn a_listed_name_claims_no_second_device() {
+        let look = |names: &[&str], nodes: [StorageNode; 1], bound: &[DeviceBinding]| {
+            let wish: DeviceSelector = DeviceSelector {
+                devices: names.iter().map(|name| format!("/dev/{name}")).collect(),
+                ..DeviceSelector::default()
+            };
+            plan("p", false, &Selector::new(&wish, &[]), &nodes, bound)
+        };
+        let counts = |plan: Plan| (plan.claims.len(), plan.blocked.len());
+        for [old, new] in [["old", "new"], ["", ""]] {
+            assert_eq!(
+                counts(look(&["sdb"], machine("1", &[("sdb", old, false)]), &[])),
+                (1, 0)
+            );
+            let bound: &[DeviceBinding] = &look(&["sdb"], machine("1", &[("sdb", old, true)]), &[]).bindings;
+            let swapped = || machine("1", &[("sdb", new, false), ("sdc", old, true)]);
+            let replaced = |id: &str| machine(id, &[("sdb", new, false)]);
+            assert_eq!(counts(look(&["sdb"], swapped(), bound)), (0, 1));
+            assert_eq!(counts(look(&["sdb"], swapped(), &[])), (0, 1), "the pool was recreated");
+            assert_eq!(counts(look(&["sdb"], replaced("1"), bound)), (0, 1));
+            assert_eq!(counts(look(&["sdb"], replaced("2"), bound)), (1, 0), "another machine");
+            let extended = machine("1", &[("sdb", old, true), ("sdc", new, false)]);
+            assert_eq!(counts(look(&["sdc"], extended, bound)), (1, 0), "another name");
+        }
+        let bound: &[DeviceBinding] = &look(&["sdb"], machine("1", &[("sdb", "old", true)]), &[]).bindings;
+        assert_eq!(
+            counts(look(&["sdb"], machine("1", &[("sdb", "old", false)]), bound)),
+            (1, 0),
+            "wiped"
+        );
+        let other = machine("1", &[("sdb", "new", false)]);
+        assert_eq!(counts(look(&["sdb", "disk/by-id/new"], other, bound)), (1, 0));
     }
 }

@@ -36,6 +36,7 @@ pub(super) async fn report(
         used: format!("{}%", pool.used_bytes.saturating_mul(100) / pool.capacity_bytes.max(1)),
         largest_volume: ByteSize(pool.largest_volume_bytes).to_string(),
         claimed: plan.disks.iter().take(LISTED_DISKS_MAX).cloned().collect(),
+        bindings: plan.bindings.iter().take(LISTED_DISKS_MAX).cloned().collect(),
         conditions: conditions(
             &old.conditions,
             &findings,

@@ -40,12 +40,12 @@ impl Selector {
 
     /// Whether it names the device.
     pub(super) fn names(&self, device: &DeviceStatus) -> bool {
-        let is_it = |name: &String| {
-            *name == device.path
-                || device.links.contains(name)
-                || name.strip_prefix("/dev/").is_some_and(|short| short == device.name)
-        };
-        self.wish.devices.iter().any(is_it)
+        self.wish.devices.iter().any(|name| leads_to(name, device))
+    }
+
+    /// The names of devices.
+    pub(super) fn listed(&self) -> &[String] {
+        &self.wish.devices
     }
 
     /// Whether it names any device at all.
@@ -79,6 +79,13 @@ impl Selector {
         }
         None
     }
+}
+
+/// Whether this is one of the device's names.
+pub(super) fn leads_to(name: &str, device: &DeviceStatus) -> bool {
+    name == device.path
+        || device.links.iter().any(|link| link == name)
+        || name.strip_prefix("/dev/") == Some(&device.name)
 }
 
 /// A size as Kubernetes writes it.
