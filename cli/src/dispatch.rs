@@ -101,7 +101,7 @@ fn run_copy(global: &GlobalArgs, args: &CopyArgs) -> Result<(), CliError> {
     match (&args.command, &args.source, &args.target) {
         (Some(command), ..) => backup::run_copy(global, command),
         #[cfg(target_os = "linux")]
-        (None, Some(source), Some(target)) => migrate::copy::run(source, target, args.sector_sizes),
+        (None, Some(source), Some(target)) => migrate::copy::run(source, target, args),
         _ => Err(CliError::new(
             Kind::Usage,
             "a subcommand is missing",

@@ -24,6 +24,9 @@ pub struct CopyArgs {
     /// Print the sector sizes of both as JSON, and copy nothing.
     #[arg(hide = true, long, requires = "source")]
     pub sector_sizes: bool,
+    /// Print as JSON whether the source is on an encrypting device, and copy nothing.
+    #[arg(hide = true, long, requires = "source", conflicts_with = "sector_sizes")]
+    pub is_encrypted: bool,
 }
 
 /// A mistyped subcommand must not be taken for a path.

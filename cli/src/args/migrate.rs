@@ -23,6 +23,12 @@ pub struct MigrateArgs {
     /// Use --class even if its sector size differs from that of the old volume
     #[arg(long)]
     pub ignore_sector_size: bool,
+    /// Use --class even if the old volume is encrypted and the class is not, or lacks its master key
+    #[arg(long)]
+    pub ignore_encryption: bool,
+    /// Do not ask before stopping the pod of a ReadWriteOncePod PVC, whose files cannot be checked while it runs
+    #[arg(long)]
+    pub yes: bool,
     /// An image pull Secret in the PVCs' namespace, for the pod that copies
     #[arg(long, value_name = "NAME")]
     pub pull_secret: Vec<String>,

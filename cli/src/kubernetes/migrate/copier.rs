@@ -5,12 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Stdio};
 
 use cairn_api::units::ByteSize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::plan;
 use super::protocol::{Pass, Report};
 use super::sectors::{self, Sizes};
 use super::session::Session;
+use super::{encryption, plan};
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, items, name, obstacle, text};
 use crate::progress::ByteBar;
@@ -105,13 +106,14 @@ fn launch(
     })
 }
 
-/// Of the volumes that the running pod has.
+/// Asks about the volumes that the running pod has.
+fn ask<T: DeserializeOwned>(session: &Session, claim: &Value, question: &str) -> Option<T> {
+    let pod: [&str; 2] = [&plan::temporary_name(claim), "--container=copy"];
+    sectors::ask(session, &pod, question, ["/source", "/target"])
+}
+
 pub(super) fn sector_sizes(session: &Session, claim: &Value) -> Sizes {
-    sectors::measure(
-        session,
-        &[&plan::temporary_name(claim), "--container=copy"],
-        ["/source", "/target"],
-    )
+    ask(session, claim, sectors::QUESTION).unwrap_or_default()
 }
 
 /// Proves that the pod can start, while the claim's only pod keeps running. Returns the new volume's sector size.
@@ -121,6 +123,8 @@ pub(super) fn rehearse(
     class: &str,
     users: &[Value],
 ) -> Result<Option<u32>, CliError> {
+    let is_encrypted: Option<bool> = sectors::ask_of_volume_in_use(session, claim, users, encryption::QUESTION);
+    encryption::check_device(session, class, is_encrypted)?;
     session.say("starting the copy pod with the new volume alone, as a test");
     launch(session, claim, class, users, without_source)?;
     let [_, new]: Sizes = sector_sizes(session, claim);
@@ -132,6 +136,7 @@ impl<'a> Copier<'a> {
     pub(super) fn start(session: &'a Session, claim: &Value, class: &str, users: &[Value]) -> Result<Self, CliError> {
         session.say("starting the copy pod");
         launch(session, claim, class, users, std::convert::identity)?;
+        encryption::check_device(session, class, ask(session, claim, encryption::QUESTION))?;
         let exec = session
             .kubectl
             .command(&[

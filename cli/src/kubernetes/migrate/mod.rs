@@ -14,6 +14,7 @@
 mod copier;
 #[cfg(target_os = "linux")]
 pub(crate) mod copy;
+mod encryption;
 mod fence;
 mod plan;
 mod protocol;
@@ -115,6 +116,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         return Ok(view);
     }
     plan::check(&claim, &class, &users)?;
+    encryption::check(session, &claim, &class)?;
     if let Some(warning) = plan::manifest_warning(&claim) {
         session.say(&warning);
     }

@@ -3,6 +3,7 @@
 //! A raw device must keep its size: partition tables count in sectors, and XFS does not mount on larger ones than it was made for. Files
 //! are copied into a new filesystem, so only direct I/O in units below the new size would fail. That is a warning.
 
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::plan;
@@ -11,6 +12,8 @@ use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{items, name, text};
 
 const PARAMETER: &str = "sectorSize";
+/// The flag of `cairn copy` that prints [`Sizes`].
+pub(super) const QUESTION: &str = "--sector-sizes";
 
 /// Of the old and the new volume, in bytes, where known.
 pub(super) type Sizes = [Option<u32>; 2];
@@ -82,15 +85,24 @@ pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<V
     )))
 }
 
-/// Asks `cairn copy` in a pod. That of an earlier release does not know the question.
-pub(super) fn measure(session: &Session, pod: &[&str], paths: [&str; 2]) -> Sizes {
-    let args: Vec<&str> = [&["exec"], pod, &["--", "cairn", "copy", "--sector-sizes"], &paths].concat();
-    let told: String = session.kubectl.run(&args).unwrap_or_default();
-    serde_json::from_str(&told).unwrap_or_default()
+/// Asks `cairn copy` in a pod. That of an earlier release may not know the question.
+pub(super) fn ask<T: DeserializeOwned>(session: &Session, pod: &[&str], question: &str, paths: [&str; 2]) -> Option<T> {
+    let args: Vec<&str> = [&["exec"], pod, &["--", "cairn", "copy", question], &paths].concat();
+    serde_json::from_str(&session.kubectl.run(&args).ok()?).ok()
 }
 
-/// The sector size of a `ReadWriteOncePod` claim, which no second pod can have: the node plugin beside its pod sees it.
+/// The sector size of a `ReadWriteOncePod` claim.
 pub(super) fn of_volume_in_use(session: &Session, claim: &Value, users: &[Value]) -> Option<u32> {
+    ask_of_volume_in_use::<Sizes>(session, claim, users, QUESTION)?[0]
+}
+
+/// Asks about a `ReadWriteOncePod` claim, which no second pod can have: the node plugin beside its pod sees it.
+pub(super) fn ask_of_volume_in_use<T: DeserializeOwned>(
+    session: &Session,
+    claim: &Value,
+    users: &[Value],
+    question: &str,
+) -> Option<T> {
     let user: &Value = users.iter().find(|pod| pod["status"]["phase"] == "Running")?;
     let plugins: Vec<Value> = session.kubectl.pods_of("csi-node").ok()?;
     let plugin: &Value = plugins
@@ -103,7 +115,7 @@ pub(super) fn of_volume_in_use(session: &Session, claim: &Value, users: &[Value]
         "--namespace",
         text(&plugin["metadata"]["namespace"]),
     ];
-    measure(session, &pod, [&path, &path])[0]
+    ask(session, &pod, question, [&path, &path])
 }
 
 /// Where the kubelet publishes a CSI volume. No other kind can be `ReadWriteOncePod`.

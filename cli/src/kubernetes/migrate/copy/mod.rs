@@ -11,13 +11,15 @@ use std::cell::Cell;
 use std::fs::{self, Metadata};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cairn_client::sysfs;
 use nix::sys::stat::{major, minor};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::protocol::{Pass, Report};
+use crate::args::CopyArgs;
 use crate::error::CliError;
 use content::Pair;
 use tree::Tree;
@@ -25,27 +27,45 @@ use tree::Tree;
 /// Is told what is being done, and how many of how many bytes are done.
 type Progress<'a> = &'a dyn Fn(&str, u64, u64);
 
-pub(crate) fn run(source: &Path, target: &Path, only_sector_sizes: bool) -> Result<(), CliError> {
-    if !only_sector_sizes {
+pub(crate) fn run(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), CliError> {
+    let devices: &Path = Path::new("/sys/dev/block");
+    let answer: Value = if args.sector_sizes {
+        json!([source, target].map(|path| sector_bytes(devices, path)))
+    } else if args.is_encrypted {
+        json!(folder(devices, source).is_some_and(|device| is_encrypted(&device)))
+    } else {
         return serve(source, target);
-    }
-    let sizes: [Option<u32>; 2] = [source, target].map(|path| sector_bytes(Path::new("/sys/dev/block"), path));
-    writeln!(io::stdout(), "{}", json!(sizes)).map_err(|error| CliError::failed(error.to_string(), ""))
+    };
+    writeln!(io::stdout(), "{answer}").map_err(|error| CliError::failed(error.to_string(), ""))
 }
 
-/// The logical sector size of a device, or of the one that holds a directory. ZFS, Btrfs and network filesystems name no device.
-fn sector_bytes(devices: &Path, path: &Path) -> Option<u32> {
+/// Where the kernel describes a device, or the one that holds a directory. ZFS, Btrfs and network filesystems name no device.
+fn folder(devices: &Path, path: &Path) -> Option<PathBuf> {
     let found: Metadata = fs::metadata(path).ok()?;
     let number: u64 = if found.file_type().is_block_device() {
         found.rdev()
     } else {
         found.dev()
     };
+    Some(devices.join(format!("{}:{}", major(number), minor(number))))
+}
+
+/// The logical sector size.
+fn sector_bytes(devices: &Path, path: &Path) -> Option<u32> {
+    let device: PathBuf = folder(devices, path)?;
     // A partition has the queue of its disk.
-    ["queue", "../queue"].iter().find_map(|queue| {
-        let limit: String = format!("{}:{}/{queue}/logical_block_size", major(number), minor(number));
-        fs::read_to_string(devices.join(limit)).ok()?.trim().parse().ok()
-    })
+    ["queue", "../queue"]
+        .iter()
+        .find_map(|queue| sysfs::text(&device.join(queue).join("logical_block_size")).parse().ok())
+}
+
+/// Whether a device, or any below it, is one of dm-crypt. cryptsetup also sets up some that only verify.
+fn is_encrypted(device: &Path) -> bool {
+    let uuid: String = sysfs::text(&device.join("dm/uuid"));
+    let kind: Option<&str> = uuid.strip_prefix("CRYPT-").and_then(|rest| rest.split('-').next());
+    let below: PathBuf = device.join("slaves");
+    kind.is_some_and(|kind| !["VERITY", "INTEGRITY"].contains(&kind))
+        || sysfs::names(&below).iter().any(|name| is_encrypted(&below.join(name)))
 }
 
 /// Makes a pass for each line of the input.

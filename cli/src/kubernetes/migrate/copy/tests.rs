@@ -118,3 +118,17 @@ fn a_directory_on_a_partition_has_the_sector_size_of_its_disk() {
     );
     assert_eq!(super::sector_bytes(dir.path(), dir.path()), Some(512));
 }
+
+#[test]
+fn a_logical_volume_on_luks_is_encrypted() {
+    let device = tempfile::tempdir().unwrap();
+    let describe = |folder: &str, uuid: &str| {
+        let folder = device.path().join(folder);
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join("uuid"), uuid).unwrap();
+        super::is_encrypted(device.path())
+    };
+    assert!(!describe("dm", "LVM-abc"));
+    assert!(!describe("slaves/dm-0/dm", "CRYPT-INTEGRITY-data"));
+    assert!(describe("slaves/dm-0/dm", "CRYPT-LUKS2-0123-data"));
+}
