@@ -31,7 +31,7 @@ use serde_json::Value;
 use crate::args::{GlobalArgs, MigrateArgs};
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{Kubectl, is_ready, name, text};
-use crate::output::Output;
+use crate::output::{Output, confirms};
 use crate::views::{MigrationListView, MigrationState, MigrationView};
 use copier::Copier;
 use protocol::Pass;
@@ -120,6 +120,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     if let Some(warning) = plan::manifest_warning(&claim) {
         session.say(&warning);
     }
+    confirm_blind_eviction(session, &claim, &users)?;
     view.pods = users.iter().map(|pod| name(pod).to_owned()).collect();
     view.old_volume = Some(text(&claim["spec"]["volumeName"]).to_owned());
     if args.dry_run {
@@ -136,6 +137,24 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         })?;
     }
     Ok(view)
+}
+
+/// Asks before a pod is stopped for a copy that may then turn out to be impossible.
+fn confirm_blind_eviction(session: &Session, claim: &Value, users: &[Value]) -> Result<(), CliError> {
+    if plan::can_be_shared(claim) || plan::is_block(claim) || users.is_empty() {
+        return Ok(());
+    }
+    session.say(
+        "it is ReadWriteOncePod: its pod is stopped for the whole copy, and only then are its files' ACLs and attributes checked",
+    );
+    if session.args.dry_run || session.args.yes || confirms("If they do not fit, the pod restarts on the old volume.") {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Refused,
+        "it is not confirmed",
+        "add --yes, or stop the pod first",
+    ))
 }
 
 /// The claim's class, if it is one of these.

@@ -103,7 +103,12 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
         )
     };
     let before: String = in_pod(&format!("{fill}; {look}"))? + &modes()?;
-    shell(cluster, &format!("kubectl cairn migrate {claim} --class {class}")).ok()?;
+    let line: String = format!("kubectl cairn migrate {claim} --class {class}");
+    if before.contains("ReadWriteOncePod") && before.contains("Filesystem") {
+        let refusal: String = shell(cluster, &line).run()?.text();
+        ensure!(refusal.contains("add --yes"), "{refusal}");
+    }
+    shell(cluster, &format!("{line} --yes")).ok()?;
     let after: String = in_pod(&format!("{check}; {look}"))? + &modes()?;
     ensure!(after == before, "it was {before}, and is {after}");
     let volume: String = get(cluster, &format!("pvc/{claim}"), "{.spec.volumeName}")?;
