@@ -5,11 +5,13 @@
 //!
 //! Managed node pools give no signal but the cordon, and delete the node afterwards. So a cordon is for good on a node with a provider's
 //! pool label, unless `replaceableNodes` says otherwise. If that is wrong, replicas move needlessly; the opposite mistake loses them.
+//! An unknown provider shows only by what it does: it adds a node with disks, and keeps the old ones cordoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::Health;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -17,7 +19,7 @@ use serde_json::Value;
 
 use crate::cluster;
 use crate::context::{Context, Error};
-use crate::crds::{StorageCluster, StorageClusterSpec, StorageNodeSpec};
+use crate::crds::{StorageCluster, StorageClusterSpec, StorageNode, StorageNodeSpec};
 use crate::health::Holder;
 
 /// Taints of machines that are about to be deleted, by whoever does it.
@@ -47,6 +49,13 @@ const POOL_LABELS: [&str; 10] = [
     "worker.gardener.cloud/pool",
 ];
 
+/// The taint of a cordoned node, which has the time of the cordon.
+const CORDON: &str = "node.kubernetes.io/unschedulable";
+/// A node that is cordoned for longer is not just rebooting.
+const REBOOT_TIME_MAX: SignedDuration = SignedDuration::from_mins(10);
+/// How long before a node's cordon a provider may have created its successor.
+const SURGE_TIME_MAX: SignedDuration = SignedDuration::from_hours(1);
+
 /// What says that a node leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Cause {
@@ -68,6 +77,10 @@ pub(super) struct Signs {
     pub(super) expiring: BTreeSet<String>,
     /// Nodes whose machine is being deleted, or is the next to be.
     ending: BTreeSet<String>,
+    /// Cordoned nodes for which a new one has come.
+    superseded: BTreeSet<String>,
+    /// Nodes with a disk in a pool.
+    pub(super) storing: BTreeSet<String>,
 }
 
 impl Signs {
@@ -89,14 +102,19 @@ impl Signs {
         {
             machines.extend(list(context, "cluster.x-k8s.io", &["v1beta2", "v1beta1"], "Machine").await?);
         }
+        let shown: Vec<StorageNode> = context.storage_nodes(is_cached).await?;
+        let stores = |node: &&StorageNode| {
+            let mut disks = node.status.iter().flat_map(|status| &status.disks);
+            disks.any(|disk| !disk.pool.is_empty() && !disk.removed)
+        };
+        let storing: BTreeSet<String> = shown.iter().filter(stores).map(ResourceExt::name_any).collect();
+        let spec: StorageClusterSpec = cluster.map(|cluster| cluster.spec).unwrap_or_default();
+        let candidates: Vec<&Node> = storing.iter().filter_map(|name| nodes.get(name)).collect();
         Ok(Self {
-            wishes: context
-                .storage_nodes(is_cached)
-                .await?
-                .into_iter()
-                .map(|node| (node.name_any(), node.spec))
-                .collect(),
-            spec: cluster.map(|cluster| cluster.spec).unwrap_or_default(),
+            wishes: shown.into_iter().map(|node| (node.name_any(), node.spec)).collect(),
+            superseded: superseded(&candidates, &spec, Timestamp::now()),
+            storing,
+            spec,
             expiring: machines.iter().filter_map(expires).collect(),
             ending: ending(&machines, nodes, health),
         })
@@ -114,7 +132,8 @@ impl Signs {
         }
         // A person who announces maintenance knows better than a label that nobody has chosen.
         let is_back_soon: bool = wish.maintenance && self.spec.replaceable_nodes.is_none();
-        if is_cordoned(node) && (bears(node, OUTDATED) || (self.is_replaceable(node) && !is_back_soon)) {
+        let is_replaced: bool = self.is_replaceable(node) || self.superseded.contains(&name);
+        if is_cordoned(node) && (bears(node, OUTDATED) || (is_replaced && !is_back_soon)) {
             return Some((Holder::Retire, Cause::Cordon));
         }
         if wish.maintenance {
@@ -136,6 +155,24 @@ impl Signs {
     pub(super) fn is_managed(&self, node: &Node) -> bool {
         self.is_replaceable(node) || node.annotations().contains_key(CLUSTER_API)
     }
+}
+
+/// Those of the nodes with disks that stay cordoned although a successor has come. Nodes that were created together succeed nobody.
+fn superseded(nodes: &[&Node], spec: &StorageClusterSpec, now: Timestamp) -> BTreeSet<String> {
+    let has_spare: bool = usize::try_from(spec.members).is_ok_and(|members| nodes.len() > members);
+    let staying = nodes.iter().filter(|node| !is_closed(node));
+    let newest: Option<Timestamp> = staying.filter_map(|node| Some(node.creation_timestamp()?.0)).max();
+    let Some(newest) = newest.filter(|_| has_spare && spec.replaceable_nodes.is_none()) else {
+        return BTreeSet::new();
+    };
+    let name_if_superseded = |node: &&Node| {
+        let mut taints = node.spec.as_ref()?.taints.as_ref()?.iter();
+        let cordon: Timestamp = taints.find(|taint| taint.key == CORDON)?.time_added.as_ref()?.0;
+        let is_younger: bool = newest.duration_since(node.creation_timestamp()?.0) > SURGE_TIME_MAX;
+        let is_successor: bool = newest > cordon || (is_younger && cordon.duration_since(newest) < SURGE_TIME_MAX);
+        (is_successor && now.duration_since(cordon) > REBOOT_TIME_MAX).then(|| node.name_any())
+    };
+    nodes.iter().filter_map(name_if_superseded).collect()
 }
 
 /// The label that names the node's pool at its provider, with its value.
@@ -312,6 +349,40 @@ mod tests {
             let metadata = json!({"name": name, "deletionTimestamp": "2026-01-01T00:00:00Z"});
             let machine = json!({"metadata": metadata, "status": {"nodeRef": {"name": "a"}}});
             assert_eq!(ending(&[from_value(machine).unwrap()], &nodes, None).len(), count);
+        }
+    }
+
+    #[test]
+    fn a_node_that_stays_cordoned_beside_a_new_one_retires() {
+        let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+        let node = |name: &str, created: i64, cordon: Option<i64>| -> Node {
+            let taints = cordon.map(|minute| json!([{"key": CORDON, "effect": "NoSchedule", "timeAdded": at(minute)}]));
+            let metadata = json!({"name": name, "creationTimestamp": at(created)});
+            from_value(json!({"metadata": metadata, "spec": {"unschedulable": cordon.is_some(), "taints": taints}}))
+                .unwrap()
+        };
+        for (setting, count, joined, cordon, now, expected) in [
+            (json!(null), 4, 1005, 1000, 1011, Holder::Retire),
+            (json!(null), 4, 990, 1000, 1011, Holder::Retire),
+            (json!(null), 4, 990, 1000, 1009, Holder::Drain),
+            (json!(null), 4, 900, 1000, 1011, Holder::Drain),
+            (json!(null), 4, 1, 20, 1011, Holder::Drain),
+            (json!(null), 3, 990, 1000, 1011, Holder::Drain),
+            (json!([]), 4, 990, 1000, 1011, Holder::Drain),
+        ] {
+            let nodes = [
+                node("a", 0, Some(cordon)),
+                node("new", joined, None),
+                node("b", 0, None),
+                node("c", 0, None),
+            ];
+            let mut signs: Signs = with_setting(&setting);
+            signs.superseded = superseded(&Vec::from_iter(&nodes[..count]), &signs.spec, at(now));
+            assert_eq!(
+                signs.leaves(&nodes[0]).unwrap().0,
+                expected,
+                "{count} {joined} {cordon} {now}"
+            );
         }
     }
 }
