@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
-//! | [`permits`], or [`drains`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
+//! | [`permits`], or [`drains`] | which node may go offline | [`pdb`]: a guard pod on each node with disks, evictable once approved |
 //! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
 //! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
 //! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |

@@ -14,6 +14,8 @@ pub(super) struct NodeView {
     pub(super) cause: Cause,
     /// Whether a program may delete it after a drain.
     pub(super) is_managed: bool,
+    /// Whether it has a disk in a pool, and so may get a replica at any moment.
+    pub(super) has_disks: bool,
     /// Whether its engine runs, and was not told to stop.
     pub(super) is_served: bool,
     /// Whether its budget lets its guard be evicted, if it has one.

@@ -117,6 +117,7 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
             leaves,
             cause: cause.unwrap_or_default(),
             is_managed: signs.is_managed(node),
+            has_disks: signs.storing.contains(name),
             is_served: running.contains(name.as_str()),
             budget: budgets.get(name).copied(),
             guard: Phase::of(guards.get(name).copied()),

@@ -3,7 +3,8 @@
 //! - The approval is obtained before the PDB allows eviction, and released after the PDB blocks it again.
 //! - Every poll requests it again, which renews and re-evaluates it: if another node fails before the guard is evicted, the PDB blocks
 //!   again.
-//! - It is requested for an empty node too, so that no replica is placed there.
+//! - It is requested for an empty node too, so that no replica is placed there. Until then a node with disks has its guard: one that came
+//!   with the first replica would be too late for a drain that has listed the node's pods.
 //! - The only node of a cluster can never get one, and its drain evicts the operator before that could react. Its PDB is always open,
 //!   unless the node may be deleted afterwards.
 
@@ -112,7 +113,7 @@ fn unwanted(node: &NodeView, member: &NodeHealth, turn: Option<&Turn>) -> Vec<Ho
 fn verdict(node: &NodeView, member: &NodeHealth, answer: Option<Result<Drain, Failure>>) -> Verdict {
     let retires: bool = node.leaves == Some(Holder::Retire);
     match answer {
-        None if member.replicas == 0 => Verdict::Free,
+        None if member.replicas == 0 && !node.has_disks => Verdict::Free,
         None => Verdict::Held,
         Some(Ok(answer)) if answer.replicas == 0 => Verdict::Free,
         Some(Ok(answer)) if answer.granted => Verdict::Permitted,
@@ -238,6 +239,17 @@ mod tests {
             };
             let verdict: Option<Verdict> = without_asking(&node, &health.nodes[0], &health, None);
             assert_eq!(verdict == Some(Verdict::Alone), expected, "{names} {node:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_is_guarded_before_its_first_replica() {
+        for has_disks in [false, true] {
+            let node: NodeView = NodeView {
+                has_disks,
+                ..NodeView::default()
+            };
+            assert_eq!(verdict(&node, &NodeHealth::default(), None).blocks(), has_disks);
         }
     }
 }

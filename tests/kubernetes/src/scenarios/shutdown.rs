@@ -41,7 +41,7 @@ pub(crate) fn reboot_gracefully(cluster: &Cluster, node: &str) -> Result<()> {
             )
         };
         let (engine, guard): (String, String) = (phases("engine")?, phases("guard")?);
-        // A node without replicas has neither a guard nor a budget.
+        // A node without disks has neither a guard nor a budget.
         let budget: String = typed(
             cluster,
             &format!("get -n {NAMESPACE} pdb/cairn-guard-{node} --ignore-not-found"),
