@@ -83,6 +83,7 @@ tests:
       - {series: cairn_volumes_at_risk, values: 2x3 0x15 2x40}
       - {series: 'cairn_node_unguarded{node="a"}', values: _x30 1x30}
       - {series: 'cairn_node_expires{node="a"}', values: _x30 1x30}
+      - {series: 'cairn_node_evacuation_too_slow{node="a"}', values: _x40 1x20}
     promql_expr_test:
       - {eval_time: 24m, expr: *fired, exp_samples: []}
       - {eval_time: 34m, expr: *fired, exp_samples: [{labels: '{alertname="CairnVolumesAtRisk"}', value: 1}]}
@@ -92,6 +93,7 @@ tests:
           - {labels: '{alertname="CairnVolumesAtRisk"}', value: 1}
           - {labels: '{alertname="CairnGuardNotRunning"}', value: 1}
           - {labels: '{alertname="CairnNodesExpire"}', value: 1}
+          - {labels: '{alertname="CairnEvacuationTooSlow"}', value: 1}
 
   - name: one creation is retried; an attachment fails every six minutes; a node loses its replication network
     interval: 1m

@@ -25,6 +25,10 @@ pub(super) struct Group {
     pub(super) nodes: Vec<String>,
     /// Which of them has the witness.
     pub(super) witness: Option<String>,
+    /// What is left to copy for a new replica.
+    pub(super) left_bytes: u64,
+    /// How fast that is being copied.
+    pub(super) bytes_per_s: u64,
 }
 
 /// See the module.
@@ -48,7 +52,8 @@ impl Locations {
         let leaving = nodes.iter().filter(|node| node.leaves.is_some());
         let leaving: usize = leaving.filter_map(|node| health::node(health, &node.name)).count();
         // One node holds a quorum only of unreplicated volumes, which move unless they wait.
-        if leaving == 0 || (leaving == 1 && health.waiting.is_empty()) {
+        let has_deadline: bool = nodes.iter().any(|node| node.drain_time_max.is_some());
+        if leaving == 0 || (leaving == 1 && health.waiting.is_empty() && !has_deadline) {
             *self = Self::default();
         } else if self.read.is_none_or(|read| read.elapsed() >= AGE_MAX) {
             match health_report.cluster(context, &health_report.engines(context)).await {
@@ -78,6 +83,8 @@ impl Locations {
             pool: Some(volume.pool.clone()),
             nodes: volume.replicas.iter().map(|own| name_of(&own.node_id)).collect(),
             witness: volume.witness().map(|own| name_of(&own.node_id)),
+            left_bytes: left_bytes(volume),
+            bytes_per_s: volume.rebuilds.iter().map(|own| own.bytes_per_s).sum(),
         };
         let volumes = cluster
             .volumes
@@ -94,6 +101,14 @@ impl Locations {
         }
     }
 
+    /// How long the node's replicas take to move at the present rate. `None` while none is moving.
+    pub(super) fn time_to_empty(&self, node: &String) -> Option<Duration> {
+        let is_stored = |group: &&Group| group.nodes.contains(node) && group.witness.as_ref() != Some(node);
+        let sum = |of: fn(&Group) -> u64| self.groups.iter().filter(is_stored).map(of).sum::<u64>();
+        let seconds: u64 = sum(|group| group.left_bytes).checked_div(sum(|group| group.bytes_per_s))?;
+        Some(Duration::from_secs(seconds))
+    }
+
     /// Whether the node has a disk for the group's member on `from`, and none of its replicas. Free space is not looked at.
     pub(super) fn could_take(&self, node: &str, group: &Group, from: &str) -> bool {
         let is_witness: bool = group.witness.as_deref() == Some(from);
@@ -101,6 +116,14 @@ impl Locations {
             |pool: &String| group.pool.as_ref().is_none_or(|own| own == pool) || (is_witness && pool == WITNESS_POOL);
         group.nodes.iter().all(|own| own != node) && self.pools.get(node).into_iter().flatten().any(fits)
     }
+}
+
+/// All of its data, unless a new replica has begun.
+fn left_bytes(volume: &Volume) -> u64 {
+    let statuses = volume.replicas.iter().filter_map(|own| own.status.as_ref());
+    let stored: Option<u64> = statuses.map(|own| own.allocated_bytes + own.snapshot_bytes).max();
+    let left: Option<u64> = volume.rebuilds.iter().map(|own| own.left_bytes).max();
+    left.or(stored).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -111,7 +134,7 @@ impl Locations {
             name: (*name).to_owned(),
             pool: Some("default".to_owned()),
             nodes: name.chars().map(String::from).collect(),
-            witness: None,
+            ..Group::default()
         };
         let pools = nodes.chars().map(|node| (node.into(), ["default".to_owned()].into()));
         Self {

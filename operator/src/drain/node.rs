@@ -1,5 +1,7 @@
 //! What drains need to know of a Kubernetes node.
 
+use std::time::Duration;
+
 use super::idle::Phase;
 use super::signs::Cause;
 use crate::health::Holder;
@@ -14,6 +16,8 @@ pub(super) struct NodeView {
     pub(super) cause: Cause,
     /// Whether a program may delete it after a drain.
     pub(super) is_managed: bool,
+    /// How long its provider waits for it to be emptied, while that may be waiting.
+    pub(super) drain_time_max: Option<Duration>,
     /// Whether it has a disk in a pool, and so may get a replica at any moment.
     pub(super) has_disks: bool,
     /// Whether its engine runs, and was not told to stop.

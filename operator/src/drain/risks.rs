@@ -4,7 +4,8 @@
 //! are expected back, or the replicas have to move and cannot. Cairn cannot know whether a cordoned node will really
 //! return.
 //!
-//! A node with replicas is at risk if its guard pod does not run, or if Karpenter will delete it by force on expiry.
+//! A node with replicas is at risk if its guard pod does not run, if Karpenter will delete it by force on expiry, or if emptying it takes
+//! longer than its provider waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -43,6 +44,8 @@ pub(super) struct Risks {
     unguarded: Vec<String>,
     /// Nodes with replicas that Karpenter will delete by force.
     expiring: Vec<String>,
+    /// Nodes whose replicas take longer to move than their provider waits.
+    slow: Vec<String>,
 }
 
 impl Risks {
@@ -59,6 +62,11 @@ impl Risks {
         });
         let (volumes, causes): (Vec<String>, Vec<String>) = found.unzip();
         (self.volumes, self.cause) = (volumes, causes.into_iter().next().unwrap_or_default());
+        let is_slow = |node: &&NodeView| {
+            node.drain_time_max
+                .is_some_and(|limit| locations.time_to_empty(&node.name) > Some(limit))
+        };
+        self.slow = nodes.iter().filter(is_slow).map(|node| node.name.clone()).collect();
     }
 
     pub(super) fn note_guards(&mut self, nodes: &[NodeView], verdicts: &BTreeMap<String, Verdict>, now: Instant) {
@@ -82,12 +90,18 @@ impl Risks {
     /// The condition: it has the reason of the worst risk, and the words of all.
     pub(super) fn finding(&self) -> Finding {
         let at_risk: String = format!(": {}", self.cause);
-        let all: [(&str, &[String], &str, &str); 3] = [
+        let all: [(&str, &[String], &str, &str); 4] = [
             (
                 "VolumesAtRisk",
                 &self.volumes,
                 "leaving nodes hold a quorum of",
                 &at_risk,
+            ),
+            (
+                "EvacuationTooSlow",
+                &self.slow,
+                "at the present rate, emptying",
+                " takes longer than the provider waits for a drain by default: pause the upgrade, or raise its limit",
             ),
             (
                 "GuardNotRunning",
@@ -131,6 +145,8 @@ impl Risks {
         registry.register("cairn_node_unguarded", help, by_node(&self.unguarded));
         let help: &str = "The node has replicas, and Karpenter will delete it by force";
         registry.register("cairn_node_expires", help, by_node(&self.expiring));
+        let help: &str = "The node's replicas take longer to move than its provider waits for a drain";
+        registry.register("cairn_node_evacuation_too_slow", help, by_node(&self.slow));
         let mut text: String = String::new();
         // A string takes everything.
         let _ = encode(&mut text, &registry);
@@ -232,6 +248,30 @@ mod tests {
                 risks.metrics().contains(r#"cairn_node_unguarded{node="a"} 1"#),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_node_that_cannot_be_emptied_before_its_provider_gives_up_is_reported() {
+        for (limit_s, bytes_per_s, expected) in [
+            (Some(900), 1, true),
+            (Some(900), 2, false),
+            (Some(900), 0, false),
+            (None, 1, false),
+        ] {
+            let node: NodeView = NodeView {
+                name: "a".to_owned(),
+                leaves: Some(Holder::Retire),
+                drain_time_max: limit_s.map(Duration::from_secs),
+                ..NodeView::default()
+            };
+            let mut locations: Locations = Locations::sample("abcd", &["abc", "abd", "bcd"]);
+            locations.groups.iter_mut().for_each(|group| group.left_bytes = 800);
+            locations.groups[0].bytes_per_s = bytes_per_s;
+            let mut risks: Risks = Risks::default();
+            risks.note_volumes(&[node], &Health::default(), &locations);
+            assert_eq!(risks.finding().reason == "EvacuationTooSlow", expected, "{bytes_per_s}");
+            assert_eq!(risks.metrics().contains(r#"too_slow{node="a"} 1"#), expected);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! An unknown provider shows only by what it does: it adds a node with disks, and keeps the old ones cordoned.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_api::control::Health;
 use k8s_openapi::api::core::v1::Node;
@@ -49,6 +50,12 @@ const POOL_LABELS: [&str; 10] = [
     "worker.gardener.cloud/pool",
 ];
 
+/// The minutes after which these providers give up on a drain, by default.
+const DRAIN_MINUTES: [(&str, u64); 3] = [
+    ("cloud.google.com/gke-nodepool", 60),
+    ("eks.amazonaws.com/nodegroup", 15),
+    ("kubernetes.azure.com/agentpool", 30),
+];
 /// The taint of a cordoned node, which has the time of the cordon.
 const CORDON: &str = "node.kubernetes.io/unschedulable";
 /// A node that is cordoned for longer is not just rebooting.
@@ -178,6 +185,12 @@ fn superseded(nodes: &[&Node], spec: &StorageClusterSpec, now: Timestamp) -> BTr
 /// The label that names the node's pool at its provider, with its value.
 pub(super) fn pool_label(node: &Node) -> Option<(&String, &String)> {
     POOL_LABELS.iter().find_map(|key| node.labels().get_key_value(*key))
+}
+
+/// How long the node's provider waits for its drain, if that is known.
+pub(super) fn drain_time_max(node: &Node) -> Option<Duration> {
+    let (_, minutes) = DRAIN_MINUTES.iter().find(|(key, _)| node.labels().contains_key(*key))?;
+    Some(Duration::from_mins(*minutes))
 }
 
 /// Whether a taint marks a node that is to be deleted.

@@ -17,13 +17,15 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions, forge, keys, stalls, wait};
 use crate::scene::{TIMEOUT, create_claimed, named_file, problems};
 use crate::vault::Vault;
 
-/// The first takes more data than these disks hold: `nbd_clients` checks its metric. `cargo xtask kube test` makes the others.
-const NOT_MADE: [&str; 8] = [
+/// The first takes more data than these disks hold: `nbd_clients` checks its metric. The operator's unit tests check `EvacuationTooSlow`,
+/// and `cargo xtask kube test` makes the others.
+const NOT_MADE: [&str; 9] = [
     "MapMemoryLow",
     "CsiDriverDown",
     "CsiCreationSlow",
     "CsiAttachFailing",
     "VolumesAtRisk",
+    "EvacuationTooSlow",
     "GuardNotRunning",
     "NodesExpire",
     "SnapshotsOverdue",

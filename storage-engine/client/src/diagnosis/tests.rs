@@ -21,12 +21,13 @@ const OF_HISTORY: [&str; 4] = [
     "LatencyBudgetBurn",
 ];
 /// Alerts on Kubernetes' pods, nodes and schedules, which the operator reports.
-const OF_KUBERNETES: [&str; 9] = [
+const OF_KUBERNETES: [&str; 10] = [
     "BackupOverdue",
     "BackupTargetNotReady",
     "BackupUnverified",
     "BackupWorkerDown",
     "CsiDriverDown",
+    "EvacuationTooSlow",
     "GuardNotRunning",
     "NodesExpire",
     "SnapshotsOverdue",
