@@ -10,8 +10,10 @@
 //! | [`tenancy`] | gives a volume its PVC's namespace, class and labels, and marks the PVC while it sleeps |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
 //! | [`spec`], [`iscsi`], [`version`] | apply a `Volume`'s spec |
+//! | [`attributes_class`] | notices a class that Kubernetes ignores |
 //! | [`status`] | computes a `Volume`'s status |
 
+mod attributes_class;
 pub(crate) mod bin;
 mod claims;
 mod growth;
@@ -99,7 +101,13 @@ where
     let (store, writer) = reflector::store::<K>();
     let changes = watcher(Api::<K>::all(context.watching.clone()), watcher::Config::default())
         .default_backoff()
-        .modify(|object| object.meta_mut().managed_fields = None)
+        .modify(|object| {
+            // They are most of an object's size.
+            if let Some(entries) = &mut object.meta_mut().managed_fields {
+                entries.retain(attributes_class::is_set_by);
+            }
+            object.meta_mut().managed_fields.take_if(|entries| entries.is_empty());
+        })
         .reflect(writer);
     let keep = changes.for_each(|change| {
         if let Err(error) = change {
@@ -175,7 +183,10 @@ async fn look_at(
     .await;
     let findings: [Finding; 4] = [
         status::placed(volume, health_report.health.as_ref()),
-        spec::apply(context, health_report, volume, &mirror.spec, exported.err()).await,
+        attributes_class::or_dropped(
+            spec::apply(context, health_report, volume, &mirror.spec, exported.err()).await,
+            claims.bound(volume).map(|(_, claim)| claim),
+        ),
         room,
         status::healthy(volume),
     ];
