@@ -179,6 +179,9 @@ pub struct ListDevicesReply {
     /// How the node's CSI plugin attaches volumes: "nbd", "ublk" or "fuse". Empty if there is no plugin.
     #[prost(string, tag = "2")]
     pub volume_device: ::prost::alloc::string::String,
+    /// The node is a container, so the devices may be its host's. Earlier releases report false.
+    #[prost(bool, tag = "3")]
+    pub in_container: bool,
 }
 /// A block device: an entire disk or a partition.
 #[derive(serde::Serialize)]
@@ -261,6 +264,10 @@ pub struct DirectoryDisk {
     /// Creates a missing directory. If false, a missing directory is an error, because its filesystem may be unmounted.
     #[prost(bool, tag = "3")]
     pub create_directory: bool,
+    /// Creates no file on the node's root filesystem, where a directory is while its own is not mounted. Earlier releases
+    /// ignore this field.
+    #[prost(bool, tag = "4")]
+    pub refuse_root_filesystem: bool,
 }
 /// An amount of space in a filesystem.
 #[derive(serde::Serialize)]
