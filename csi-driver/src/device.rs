@@ -576,7 +576,7 @@ async fn ask(dir: &Path, question: Question) -> io::Result<keeper::Status> {
 
 /// This very program as a keeper. It leaves this container by itself.
 fn spawn(dir: &Path) -> io::Result<Child> {
-    let log = OpenOptions::new().create(true).append(true).open(dir.join(LOG))?;
+    let log = crate::log_file::open(&dir.join(LOG))?;
     let mut command = Command::new("/proc/self/exe");
     // Lists of processes show its name.
     command.arg0("cairn-csi").arg("keep").arg(dir).current_dir("/");

@@ -27,6 +27,7 @@ mod identity;
 mod keeper;
 mod kind;
 mod kubelet;
+mod log_file;
 mod loops;
 mod modules;
 mod mounts;
@@ -102,9 +103,14 @@ fn main() -> ExitCode {
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    let lines = tracing_subscriber::fmt::layer()
-        .with_ansi(false)
-        .with_writer(cairn_telemetry::log_writer);
+    let has_log_file: bool = matches!(mode, Mode::Keep { .. } | Mode::StandIn(_));
+    let writer = move || {
+        if has_log_file {
+            log_file::bound();
+        }
+        cairn_telemetry::log_writer()
+    };
+    let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
     let sent = traces.as_ref().ok().and_then(Option::as_ref).map(Traces::layer);
     tracing_subscriber::registry()
         .with(sent)

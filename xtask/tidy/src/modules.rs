@@ -161,6 +161,7 @@ const CSI_DRIVER_ROWS: Rows = &[
         "crash",
         "engine",
         "kind",
+        "log_file",
         "loops",
         "names",
         "programs",

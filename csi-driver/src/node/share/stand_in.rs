@@ -58,10 +58,7 @@ fn wait_for_end(mut connection: &UnixStream) {
 
 /// This program, with the plugin's arguments.
 fn spawn(dir: &Path) -> io::Result<(Child, UnixStream)> {
-    let (listener, log): (UnixListener, File) = (
-        keeper::listen(dir)?,
-        File::options().create(true).append(true).open(dir.join("log"))?,
-    );
+    let (listener, log): (UnixListener, File) = (keeper::listen(dir)?, crate::log_file::open(&dir.join("log"))?);
     let connection: UnixStream = keeper::connect(dir)?;
     let mut command: Command = Command::new("/proc/self/exe");
     command
