@@ -1,17 +1,12 @@
 //! Maps a CSI volume name to an engine's volume name: unchanged if it is valid, otherwise a stable hash of it.
 
-/// The longest id that CSI allows, in bytes ("Size Limits").
-const ID_BYTES_MAX: usize = 128;
-
-/// Whether a volume may have this name. The engine's rule, and neither `.` nor `..`: nodes keep a folder for each volume.
-pub(crate) fn is_valid(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b'_');
-    (1..=ID_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed) && !name.starts_with('.')
-}
+/// Whether an id can be that of a volume or snapshot. It is neither `.` nor `..`: nodes keep a folder for each volume.
+pub(crate) use cairn_api::names::is_portable as is_valid;
+use cairn_api::names::is_valid_new;
 
 /// The volume's name for what an orchestrator calls it. Kubernetes' `pvc-<uid>` stays as it is.
 pub(crate) fn volume(name: &str) -> String {
-    if is_valid(name) {
+    if is_valid_new(name) {
         name.to_owned()
     } else {
         format!("csi-{:032x}", fnv1a(name.as_bytes()))
@@ -43,8 +38,8 @@ mod tests {
         // The published value of this hash for "a".
         assert_eq!(volume("").len(), 36);
         assert_eq!(format!("{:x}", fnv1a(b"a")), "d228cb696f1a8caf78912b704e4a8964");
-        let mut names: Vec<_> = ["A", "B", "..", ".", "ä", &"x".repeat(129)].map(volume).into();
-        assert!(names.iter().all(|name| is_valid(name)), "{names:?}");
+        let mut names: Vec<_> = ["A", "-b", "..", ".", "ä", &"x".repeat(129)].map(volume).into();
+        assert!(names.iter().all(|name| is_valid_new(name)), "{names:?}");
         names.dedup();
         assert_eq!(names.len(), 6);
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_api::names;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::syntax::{Size, Syntax as _};
 use cairn_api::units::{ByteSize, parse_time};
@@ -104,6 +105,11 @@ pub fn parse_engine(text: &str) -> Result<String, String> {
             _ => Err(refuse()),
         },
     }
+}
+
+/// The name for something that no engine checks.
+pub(super) fn parse_new_name(text: &str) -> Result<String, &'static str> {
+    names::is_valid_new(text).then(|| text.to_owned()).ok_or(names::RULE)
 }
 
 /// The name for a user's snapshot. Under one that is reserved, a worker would take the snapshot for its own.

@@ -21,8 +21,9 @@ impl View for DeletedView {
     fn table(&self) -> String {
         if let Some(until) = &self.in_bin_until {
             format!(
-                "Deleted volume {0}.\nUntil {until}, `cairn volume undelete {0}` brings it back, unless its space is needed.",
-                self.name
+                "Deleted volume {0}.\nUntil {until}, `cairn volume undelete {1}{0}` brings it back, unless its space is needed.",
+                self.name,
+                if self.name.starts_with('-') { "-- " } else { "" }
             )
         } else if self.complete {
             format!("Deleted volume {}. This cannot be undone.", self.name)

@@ -1,12 +1,11 @@
 //! Limits on counts and sizes, and the validation that needs no catalogue, so that an invalid request is rejected at once.
 
 use cairn_api::limits::{LimitError, VolumeLimits};
+use cairn_api::names;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 
 use crate::change::{Refusal, invalid};
 
-/// The longest volume name in bytes: it becomes an NBD export name and, later, a Kubernetes object's name.
-pub const VOLUME_NAME_BYTES_MAX: usize = 253;
 /// The largest volume in bytes: 64 TiB keeps a volume's map within what a disk's thread can page.
 pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// Volumes of a cluster. Each costs every engine some memory for its catalogue entry.
@@ -22,11 +21,8 @@ pub const WRAPPED_BYTES_MAX: usize = 4096;
 
 /// Checks what does not depend on the catalogue.
 pub fn check_volume(name: &str, size_bytes: u64, replicas: usize) -> Result<(), Refusal> {
-    let is_name_byte =
-        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b'_');
-    if !(1..=VOLUME_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_name_byte) {
-        let rule = format!("a volume's name is 1 to {VOLUME_NAME_BYTES_MAX} of a-z, 0-9, '-', '.' and '_'");
-        return Err(invalid("name", name, rule));
+    if !names::is_storable(name) {
+        return Err(invalid("name", name, names::RULE));
     }
     check_size(size_bytes)?;
     check_replicas(replicas)
@@ -74,13 +70,18 @@ pub fn check_limits(limits: &VolumeLimits) -> Result<(), Refusal> {
 
 /// Checks what does not depend on the catalogue.
 pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
-    let is_name_byte =
-        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b'_');
-    if (1..=VOLUME_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name_byte) {
+    if names::is_storable(name) {
         return Ok(());
     }
-    let rule = format!("a snapshot's name is 1 to {VOLUME_NAME_BYTES_MAX} of a-z, 0-9, '-', '.' and '_'");
-    Err(invalid("snapshot name", name, rule))
+    Err(invalid("snapshot name", name, names::RULE))
+}
+
+/// Checks a name that nothing has yet, before a command is proposed. `what` says whose name it is.
+pub fn check_new_name(what: &'static str, name: &str) -> Result<(), Refusal> {
+    if names::is_valid_new(name) {
+        return Ok(());
+    }
+    Err(invalid(what, name, names::RULE))
 }
 
 /// Members that the meta group is brought to: fewer bear no loss, and more only make each decision slower.

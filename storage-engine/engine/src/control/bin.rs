@@ -6,12 +6,13 @@ use std::sync::Arc;
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Content, Operation};
+use cairn_catalogue::limits::check_new_name;
 use cairn_catalogue::{
     Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeKey, VolumeRecord, decide,
 };
@@ -180,6 +181,16 @@ pub(super) async fn undelete(
         // To its callers, a volume that was purged is gone.
         let admitted: Result<(), Status> = volume_state::check(engine, &catalogue, volume, Operation::Undelete).await;
         admitted.map_err(|status| Status::not_found(status.message()))?;
+    }
+    let former: Option<&String> = match request.snapshot_id {
+        0 => found.map(|volume| &volume.name),
+        id => catalogue
+            .snapshots
+            .get(&(GroupId(request.volume_id), SnapshotId(id)))
+            .map(|own| &own.name),
+    };
+    if former.is_some_and(|name| *name != request.name) {
+        check_new_name("name", &request.name).map_err(route::refuse)?;
     }
     // The deletion has ended an export or a shared attachment only in the catalogue. Without a quorum, the next attachment does this.
     if let Some(volume) = found.filter(|own| own.binned.is_some())

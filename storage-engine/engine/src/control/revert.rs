@@ -9,7 +9,7 @@ use cairn_api::history::{Point, Revert};
 use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_catalogue::limits::check_snapshot_name;
+use cairn_catalogue::limits::check_new_name;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{
@@ -202,12 +202,12 @@ pub(super) async fn revert(
             "the volume was deleted, and another one has its name",
         ));
     }
-    check_snapshot_name(&request.undo_snapshot).map_err(route::refuse)?;
     let actor: api::Actor = actor_of(volume, &request)?;
     let mut reverted_epoch: u64 = 0;
     if let Some(undo) = catalogue.snapshot_by_name(volume.group, &request.undo_snapshot) {
         admit_repetition(engine, &catalogue, volume, undo).await?;
     } else {
+        check_new_name("snapshot name", &request.undo_snapshot).map_err(route::refuse)?;
         if actor == api::Actor::Cairn {
             volume_state::check(engine, &catalogue, volume, Operation::Revert).await?;
         } else {

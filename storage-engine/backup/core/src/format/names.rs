@@ -2,24 +2,28 @@
 
 use std::fmt;
 
+use cairn_api::names::{PORTABLE_BYTES_MAX, RULE, is_portable, is_storable};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
 /// The object that makes a place a repository.
 pub const HEADER: &str = "cairn.json";
-/// As for volumes.
-const NAME_BYTES_MAX: usize = 128;
 
 /// Refuses what cannot be a part of a key in every store. `what` says whose name it is.
 pub fn check_name(what: &str, name: &str) -> Result<()> {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-._".contains(&byte);
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('.') {
+    if is_portable(name) {
         return Ok(());
     }
-    let shown: String = name.escape_debug().take(NAME_BYTES_MAX + 1).collect();
+    let shown: String = name.escape_debug().take(PORTABLE_BYTES_MAX + 1).collect();
+    // A collector that passes over such a key would delete the backup's data.
+    let remedy: &str = if what == "volume" && is_storable(name) {
+        ". `cairn volume clone` gives an existing volume another name"
+    } else {
+        ""
+    };
     Err(Error::Invalid(format!(
-        "'{shown}' cannot be the name of a {what}: use 1 to {NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', not beginning with '.'"
+        "'{shown}' cannot be the name of a {what}: {RULE}{remedy}"
     )))
 }
 
