@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control as api;
 use cairn_api::ids::DiskId;
+use cairn_core::event::{Command, CommandReply, SpaceStatus};
 use cairn_tls::PlainFrom;
 
 use super::survey;
@@ -16,7 +17,10 @@ const NAMED_MAX: usize = 3;
 
 /// This engine's identity, addresses, disks and place in the meta group.
 pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
-    let counts: BTreeMap<DiskId, usize> = survey::local_counts(engine).await;
+    let (counts, spaces): (BTreeMap<DiskId, usize>, BTreeMap<DiskId, CommandReply>) = tokio::join!(
+        survey::local_counts(engine),
+        survey::ask_disks(&engine.disks, &Command::Space)
+    );
     let identity = engine.identity.get();
     let disks = engine
         .disks
@@ -24,7 +28,11 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
         .iter()
         .map(|view| {
             let replicas: usize = view.id().and_then(|disk| counts.get(&disk).copied()).unwrap_or(0);
-            disk(engine, view, u32::try_from(replicas).unwrap_or(u32::MAX))
+            let reported: api::Disk = disk(engine, view, u32::try_from(replicas).unwrap_or(u32::MAX));
+            match view.id().and_then(|disk| spaces.get(&disk)) {
+                Some(CommandReply::Space(space)) if !view.is_gateway() => with_space(reported, space),
+                _ => reported,
+            }
         })
         .collect();
     let state = match engine.phase() {
@@ -59,6 +67,17 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
         heard_revision: engine.signals.told_revision(),
         meta_leader: engine.meta_leader_name().unwrap_or_default(),
         meta_member: engine.meta.is_member() || engine.meta.view().is_meta_member(identity.node),
+    }
+}
+
+/// A disk reports its space once a second, in which it can fill up. Work is admitted by these figures, so they have to be current.
+fn with_space(disk: api::Disk, space: &SpaceStatus) -> api::Disk {
+    let used_bytes: u64 = space.used_bytes().saturating_sub(disk.bin_bytes);
+    api::Disk {
+        used_bytes,
+        free_bytes: space.capacity_bytes().saturating_sub(used_bytes),
+        capacity_bytes: space.capacity_bytes(),
+        ..disk
     }
 }
 
