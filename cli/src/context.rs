@@ -86,14 +86,20 @@ impl Context {
         joining::cluster(&self.engines).await
     }
 
-    /// Fails unless every engine has a feature. One of an earlier release would ignore the fields that ask for it.
-    pub(crate) async fn require(&self, feature: Feature, doing: &str) -> Result<(), CliError> {
+    /// The name of an engine that lacks a feature.
+    pub(crate) async fn engine_without(&self, feature: Feature, doing: &str) -> Result<Option<String>, CliError> {
         let request: control::GetClusterRequest = control::GetClusterRequest {
             nodes_only: true,
             ..Default::default()
         };
         let get = async |client: &mut cairn_client::Client| client.get_cluster(request).await;
-        match self.engines.call(doing, get).await?.get_ref().engine_without(feature) {
+        let cluster: control::ClusterStatus = self.engines.call(doing, get).await?.into_inner();
+        Ok(cluster.engine_without(feature).map(str::to_owned))
+    }
+
+    /// Fails unless every engine has a feature. One of an earlier release would ignore the fields that ask for it.
+    pub(crate) async fn require(&self, feature: Feature, doing: &str) -> Result<(), CliError> {
+        match self.engine_without(feature, doing).await? {
             None => Ok(()),
             Some(engine) => Err(CliError::failed(
                 format!("{doing}: engine '{engine}' is of an earlier release"),

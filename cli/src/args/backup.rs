@@ -99,8 +99,9 @@ pub enum BackupCommand {
     },
     /// Restore a backup into a new volume, in the same cluster or another one
     ///
-    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore. If
-    /// backups of several clusters or volumes match, the command lists them and restores nothing.
+    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore, with
+    /// --keep-existing if the volume has been attached. If backups of several clusters or volumes match, the command
+    /// lists them and restores nothing.
     #[command(after_help = "Examples:
   cairn backup restore vault/data@monday data-restored
   cairn backup restore --claims --from vault --namespace shop | kubectl apply -f -")]
@@ -272,7 +273,7 @@ pub struct BackupCreateArgs {
     #[arg(long, value_name = "TARGET")]
     pub to: String,
     /// Name of the backup; an existing name is refused [default: date and time in UTC]
-    #[arg(long)]
+    #[arg(long, value_parser = super::values::parse_new_name)]
     pub name: Option<String>,
     /// If a backup with this name exists, succeed without saving anything
     #[arg(long, requires = "name")]
@@ -329,4 +330,7 @@ pub struct RestoreArgs {
     /// If the backup is corrupt, keep serving the intact data until interrupted; other reads fail
     #[arg(long, conflicts_with_all = ["no_wait", "claims"])]
     pub salvage: bool,
+    /// Accept an existing volume of this backup, even if it has been written, and complete its restore
+    #[arg(long)]
+    pub keep_existing: bool,
 }

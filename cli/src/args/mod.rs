@@ -184,7 +184,6 @@ pub enum OutputFormat {
 
 /// The nouns.
 #[derive(Subcommand, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Command {
     /// Check the cluster's health, and list each problem with its remedy
     ///

@@ -12,7 +12,7 @@ pub enum SnapshotCommand {
     ///
     /// A snapshot is crash-consistent. It contains every write that was acknowledged before the command started, and
     /// none that is issued after it ends. A filesystem that the CSI driver has mounted is frozen for it, if possible.
-    /// The command is idempotent: if the name exists, that snapshot stays as it is, without later writes.
+    /// A name that the volume has in use is a conflict (exit code 4).
     ///
     /// A group snapshot gives each volume a snapshot with the same name, taken at one instant. Write order is preserved
     /// across volumes: if it contains a write, it contains all writes that were acknowledged before that one was
@@ -107,7 +107,7 @@ pub struct SnapshotCreateArgs {
     /// The volume, or up to 64 of them
     #[arg(value_name = "VOLUME", required = true)]
     pub volumes: Vec<String>,
-    /// Name of the snapshot: 1 to 253 characters from a-z, 0-9, '-', '.' and '_', unique within the volume
+    /// Name of the snapshot: 1 to 128 characters from a-z, 0-9, '-', '.' and '_', beginning with a letter or digit
     #[arg(long, value_parser = super::values::parse_snapshot_name)]
     pub name: String,
     /// Return as soon as the cluster has accepted the snapshot; the command always waits for a group snapshot
@@ -116,6 +116,9 @@ pub struct SnapshotCreateArgs {
     /// Do not freeze filesystems that the CSI driver has mounted
     #[arg(long)]
     pub no_freeze: bool,
+    /// If a snapshot with this name exists, succeed without saving anything
+    #[arg(long)]
+    pub keep_existing: bool,
 }
 
 /// Arguments of `cairn snapshot list`.

@@ -78,6 +78,9 @@ pub struct RevertArgs {
     /// The name for the snapshot of the present content. With the same name again, the command only waits, and fails if the volume was attached since
     #[arg(long, value_name = "NAME", conflicts_with = "mode", value_parser = parse_snapshot_name)]
     pub undo_snapshot: Option<String>,
+    /// With --preview: succeed if that volume is a clone of the same moment, and was never attached
+    #[arg(long, requires = "preview", conflicts_with_all = ["dry_run", "keep", "cancel"])]
+    pub keep_existing: bool,
 }
 
 /// Arguments of `cairn undelete`.

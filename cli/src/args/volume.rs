@@ -15,8 +15,7 @@ use super::{RewrapArgs, parse_size};
 pub enum VolumeCommand {
     /// Create a volume and wait until it is ready
     ///
-    /// The command is idempotent. It fails with a conflict if the name exists with another size, replica count or
-    /// encryption setting, or differs in a setting that you name.
+    /// A name in use is a conflict (exit code 4), so a volume that this command reports is new and empty.
     #[command(after_help = "Examples:
   cairn volume create data --size 10GiB
   cairn volume create scratch --size 1TiB --replicas 1
@@ -31,8 +30,8 @@ pub enum VolumeCommand {
     /// You can write to the source or delete it at any time.
     ///
     /// It has all the settings of its source, except those that you name. It can be larger, but not smaller.
-    /// A clone of an encrypted volume uses the same data key, wrapped separately. The command is idempotent: a clone that
-    /// exists stays as it is, without later writes.
+    /// A clone of an encrypted volume uses the same data key, wrapped separately. A name in use is a conflict
+    /// (exit code 4).
     #[command(after_help = "Examples:
   cairn volume clone data data-test                   of the volume as it is now
   cairn volume clone data@nightly restored            of a snapshot
@@ -210,7 +209,7 @@ pub struct NameArgs {
 /// Arguments of `cairn volume create`.
 #[derive(Args, Debug, Clone)]
 pub struct CreateArgs {
-    /// Name of the volume: 1 to 253 characters from a-z, 0-9, '-', '.' and '_'
+    /// Name of the volume: 1 to 128 characters from a-z, 0-9, '-', '.' and '_', beginning with a letter or digit
     pub name: String,
     /// Its settings.
     #[command(flatten)]
@@ -221,6 +220,9 @@ pub struct CreateArgs {
     /// Return as soon as the cluster has accepted the volume
     #[arg(long)]
     pub no_wait: bool,
+    /// Succeed if a volume has this name, size, replica count, encryption and the settings that you name. It may have data
+    #[arg(long)]
+    pub keep_existing: bool,
 }
 
 /// Arguments of `cairn volume move`.
@@ -251,7 +253,7 @@ pub struct MoveArgs {
 pub struct CloneArgs {
     /// The volume, or VOLUME@SNAPSHOT
     pub source: String,
-    /// Name of the clone: 1 to 253 characters from a-z, 0-9, '-', '.' and '_'
+    /// Name of the clone: 1 to 128 characters from a-z, 0-9, '-', '.' and '_', beginning with a letter or digit
     pub name: String,
     /// Its settings.
     #[command(flatten)]
@@ -265,6 +267,9 @@ pub struct CloneArgs {
     /// Wait until the clone is flattened: independent of its source
     #[arg(long, conflicts_with = "no_wait")]
     pub wait: bool,
+    /// Succeed if a clone of this source has this name and these settings. Its content may differ from the source
+    #[arg(long)]
+    pub keep_existing: bool,
 }
 
 /// Arguments of `cairn volume set`.

@@ -6,6 +6,7 @@ pub(crate) mod attach;
 pub(crate) mod backup;
 pub(crate) mod bin;
 pub(crate) mod cluster;
+mod creation;
 pub(crate) mod device;
 pub(crate) mod disk;
 pub(crate) mod disk_removal;

@@ -10,6 +10,7 @@ use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
 use cairn_client::{Pauses, revert};
 
+use super::creation;
 use super::volume::{request_volume, wait_until_ready};
 use crate::args::RevertArgs;
 use crate::context::Context;
@@ -34,31 +35,14 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         let doing: String = format!("cannot keep {name}@{}, which its backup or copy will delete", plan.to);
         context.require(Feature::History, &doing).await?;
     }
-    let new: Option<String> = args.preview.as_deref().map(|new| match new {
-        "" => format!("{name}-preview"),
-        new => new.to_owned(),
-    });
-    // Only an untouched clone of the moment is its preview. The engines' refusal would also leave the snapshot behind.
-    if let Some(new) = new.as_deref()
-        && let Ok(there) = context.volume(new).await
-        && is_other_volume(&there, name, &plan)
-    {
-        return Err(CliError::new(
-            Kind::Conflict,
-            format!("volume '{new}' exists, and may have other content"),
-            "name another with --preview",
-        ));
+    match args.preview.as_deref() {
+        Some("") => return preview(context, args, &plan, &format!("{name}-preview")).await,
+        Some(new) => return preview(context, args, &plan, new).await,
+        None => {}
     }
-    if args.keep || new.is_some() {
+    if args.keep {
         revert::keep(&context.engines, name, &plan).await?;
-        remark(&format!(
-            "The moment {} is the snapshot {name}@{}.",
-            time_text(plan.unix_s),
-            plan.to
-        ));
-    }
-    if let Some(new) = &new {
-        return preview(&context.renewed(), name, plan.to, new).await;
+        remark_kept(name, &plan);
     }
     let planned: RevertView = RevertView::new(name, &plan, None);
     if args.dry_run {
@@ -70,6 +54,14 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
 
     let undo: String = args.undo_snapshot.clone().unwrap_or_else(moments::undo_name);
     if args.undo_snapshot.is_some() && revert::progress(&context.engines, name, &undo).await.is_ok() {
+        // The target of that revert was kept, so it was another. The engines would say so only once this one is kept, too.
+        if plan.is_point && Point::named(&plan.to).is_some() {
+            return Err(CliError::new(
+                Kind::Conflict,
+                format!("snapshot '{undo}' is of a revert to another moment"),
+                "choose another name with --undo-snapshot",
+            ));
+        }
         remark(&format!(
             "The revert with the snapshot {undo} was begun earlier, and is not repeated."
         ));
@@ -90,12 +82,11 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
 
 /// The engines compare the source of a moment that is kept already, which may have two names.
 fn is_other_volume(there: &control::Volume, source: &str, plan: &RevertPlan) -> bool {
-    let mut replicas = there.replicas.iter().flat_map(|replica| &replica.status);
     let is_clone: bool = there
         .origin
         .as_ref()
         .is_some_and(|origin| origin.name == format!("{source}@{}", plan.to));
-    replicas.any(|status| status.epoch > 0) || (plan.is_point && !is_clone)
+    creation::was_attached(there) || (plan.is_point && !is_clone)
 }
 
 /// A revert carries what its target has lost.
@@ -131,17 +122,45 @@ async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) 
     Ok(())
 }
 
-async fn preview(context: &Context, source: &str, snapshot: String, name: &str) -> Result<(), CliError> {
+fn remark_kept(name: &str, plan: &RevertPlan) {
+    remark(&format!(
+        "The moment {} is the snapshot {name}@{}.",
+        time_text(plan.unix_s),
+        plan.to
+    ));
+}
+
+async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &str) -> Result<(), CliError> {
+    let (context, source): (&Context, &str) = (&context.renewed(), &args.name);
+    // Only an untouched clone of the moment is its preview.
+    if let Ok(there) = context.volume(new).await
+        && is_other_volume(&there, source, plan)
+    {
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!("volume '{new}' exists, and may have other content"),
+            "name another with --preview",
+        ));
+    }
     let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
         source_volume: source.to_owned(),
-        source_snapshot: snapshot,
-        ..VolumeSpec::default().creation(name, &VolumeSpec::default())
+        source_snapshot: plan.to.clone(),
+        keep_source: plan.is_point,
+        request_id: creation::volume_request(context, new, args.keep_existing).await?,
+        ..VolumeSpec::default().creation(new, &VolumeSpec::default())
     };
-    show(
-        context,
-        &wait_until_ready(context, request_volume(context, &request).await?).await?,
-    )
-    .await
+    // An engine of an earlier release ignores `keep_source`.
+    if plan.is_point
+        && context
+            .engine_without(Feature::Requests, "cannot preview")
+            .await?
+            .is_some()
+    {
+        revert::keep(&context.engines, source, plan).await?;
+    }
+    let volume: control::Volume = request_volume(context, &request).await?;
+    remark_kept(source, plan);
+    show(context, &wait_until_ready(context, volume).await?).await
 }
 
 async fn show(context: &Context, volume: &control::Volume) -> Result<(), CliError> {

@@ -5,6 +5,7 @@ use cairn_client::Pauses;
 use std::cell::RefCell;
 use tonic::Response;
 
+use super::creation;
 use crate::args::{Compared, SnapshotArgs, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs, SnapshotListArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -30,13 +31,16 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
         volume: volume.clone(),
         name: name.clone(),
         freeze: freeze(args).into(),
+        request_id: creation::snapshot_request(context, volume, name, args.keep_existing).await?,
         ..Default::default()
     };
     let what = format!("cannot make snapshot '{name}' of volume '{volume}'");
     let created = context.engines.call(&what, async |client| {
         client.create_snapshot(request.clone()).await.map(Response::into_inner)
     });
-    let mut snapshot = created.await.map_err(list_remedy)?;
+    let mut snapshot = created
+        .await
+        .map_err(|error| creation::explained(list_remedy(error), &request.request_id))?;
     let waiting = Waiting::start();
     let mut pauses = Pauses::start();
     while !args.no_wait && snapshot.state() == SnapshotState::Creating {
@@ -47,7 +51,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
             return Err(context.engines.too_late(
                 &format!("snapshot '{name}' of volume '{volume}' is accepted but not made"),
                 "the volume's leader has not made it",
-                "check `cairn volume show`; run the same command to keep waiting",
+                "check `cairn volume show`; to keep waiting, run the command with --keep-existing",
             ));
         }
         pauses.next().await;
@@ -80,6 +84,7 @@ async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result
         volumes: args.volumes.clone(),
         name: args.name.clone(),
         freeze: freeze(args).into(),
+        request_id: creation::snapshot_request(context, &args.volumes[0], &args.name, args.keep_existing).await?,
         actor: control::Actor::Unspecified.into(),
     };
     let count = args.volumes.len();
@@ -88,7 +93,9 @@ async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result
         let made = client.create_snapshots_together(request.clone()).await;
         made.map(Response::into_inner)
     });
-    let reply = created.await.map_err(list_remedy)?;
+    let reply = created
+        .await
+        .map_err(|error| creation::explained(list_remedy(error), &request.request_id))?;
     context.output.show(&SnapshotListView::new(&reply.snapshots))
 }
 

@@ -8,7 +8,7 @@ use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
 use tonic::Response;
 
-use super::wait;
+use super::{creation, wait};
 use crate::context::{Context, list_volumes_remedy};
 use cairn_api::units::ByteSize;
 
@@ -27,6 +27,7 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
     let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
+        request_id: creation::volume_request(context, &args.name, args.keep_existing).await?,
         ..spec.creation(&args.name, &VolumeSpec::default())
     };
     let created = request_volume(context, &request).await?;
@@ -48,6 +49,7 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
         source_volume: source_volume.to_owned(),
         source_snapshot: source_snapshot.unwrap_or_default().to_owned(),
         force: args.force,
+        request_id: creation::volume_request(context, &args.name, args.keep_existing).await?,
         ..named.creation(&args.name, &VolumeSpec::default())
     };
     let mut volume = request_volume(context, &request)
@@ -73,7 +75,7 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
 /// Waits until a clone needs its source no more.
 async fn wait_until_whole(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is ready but not flattened", volume.name);
-    let remedy = "check `cairn volume show`; run the same command to keep waiting";
+    let remedy = "check `cairn volume show`; to keep waiting, run the command with --keep-existing";
     wait::until(context, volume, missing_for_whole, &unfinished, remedy).await
 }
 
@@ -83,7 +85,7 @@ fn missing_for_whole(volume: &control::Volume) -> Option<String> {
     Some(format!("{filled} of {size} are copied"))
 }
 
-/// Asks for a volume; succeeds if it is there already.
+/// Asks for a volume. Without a `request_id`, an existing one that matches will do.
 pub(crate) async fn request_volume(
     context: &Context,
     request: &control::CreateVolumeRequest,
@@ -97,7 +99,8 @@ pub(crate) async fn request_volume(
         .call(&doing, async |client| {
             client.create_volume(request.clone()).await.map(Response::into_inner)
         })
-        .await?;
+        .await
+        .map_err(|error| creation::explained(error, &request.request_id))?;
     if volume.writable_bytes > 0 {
         remark(&format!(
             "warning: at most {} of the {} of volume '{}' can be written: a volume's data must fit on one disk or region",
@@ -120,7 +123,7 @@ pub(crate) async fn request_volume(
 /// Waits until every replica of `volume` is made and one of them leads.
 pub(crate) async fn wait_until_ready(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is accepted but not ready", volume.name);
-    let remedy = "check `cairn cluster status`; run the same command to keep waiting";
+    let remedy = "check `cairn cluster status`; to keep waiting, run the command with --keep-existing";
     wait::until(context, volume, missing_for_ready, &unfinished, remedy).await
 }
 

@@ -94,6 +94,7 @@ impl ControllerService {
             name: id.clone(),
             freeze: freeze.into(),
             actor: api::Actor::Unspecified.into(),
+            ..Default::default()
         };
         let made = self
             .engines

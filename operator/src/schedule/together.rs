@@ -126,6 +126,7 @@ impl<'a> Together<'a> {
             name: self.name.clone(),
             freeze: self.freeze.into(),
             actor: actor.into(),
+            ..Default::default()
         };
         let (engines, first): (Engines, &str) = (self.engines.renewed(), &self.members[0].claim.name);
         let taken: Vec<Snapshot> = engines

@@ -65,6 +65,10 @@ pub enum Feature {
     Readers,
     /// Replicas compare themselves, and those that differ are set aside.
     Comparison,
+    /// A volume or snapshot records the request that created it, and a recovery point is kept in the same call as its clone.
+    Requests,
+    /// Usage is recorded under the labels that a volume had at the time.
+    UsageByLabels,
     /// Leaders report the writes that wait for the space of the bin, and a volume in it can lose single replicas.
     BinOnDemand,
 }
@@ -93,6 +97,7 @@ impl Feature {
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
+            Self::Requests | Self::UsageByLabels => 14,
         }
     }
 }

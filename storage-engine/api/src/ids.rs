@@ -93,6 +93,10 @@ uuid_id! {
     ClusterId
 }
 uuid_id! {
+    /// A request to create something. Its retries have the same id, and any other request for that name has another.
+    RequestId
+}
+uuid_id! {
     /// A node: one engine process and its disks.
     NodeId
 }

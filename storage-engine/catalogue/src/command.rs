@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, RequestId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
@@ -125,6 +125,8 @@ pub enum Command {
     Update(Box<Update>),
     /// A step of one of Cairn's own procedures. It counts for quotas, but none refuses it. It needs version 11 of the rules.
     Exempt(Box<Command>),
+    /// A creation of a volume or of snapshots, which only the same request may repeat. It needs version 14 of the rules.
+    Requested(RequestId, Box<Command>),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.

@@ -11,8 +11,8 @@ use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageComma
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     bin, cancellation, clones, corrections, deletion, departures, differences, drains, encryption, group_snapshots,
-    history, lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, salvage, settings, sharing, snapshots,
-    terms, tiers, update, usage, volumes,
+    history, lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, requests, salvage, settings, sharing,
+    snapshots, terms, tiers, update, usage, volumes,
 };
 use crate::quota;
 use crate::undo::{SnapshotKind, UndoCommand};
@@ -29,6 +29,7 @@ fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
         Command::Tenancy(command) => decide_on_tenancy(catalogue, command),
         Command::Update(change) => update::decide(catalogue, change),
         Command::Exempt(command) => dispatch(catalogue, command),
+        Command::Requested(id, command) => requests::identify(catalogue, *id, command, dispatch(catalogue, command)),
         Command::FoundCluster {
             id,
             name,

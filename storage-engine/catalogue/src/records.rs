@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, RequestId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{self, Base, GroupSpec, Member, MemberKind};
@@ -169,6 +169,8 @@ pub struct VolumeRecord {
     pub sharing: Sharing,
     /// It is hidden, and can be undeleted.
     pub binned: Option<Binned>,
+    /// The request that created it, if that had an id.
+    pub request: Option<RequestId>,
 }
 
 /// Where a volume is in its life.
@@ -481,6 +483,8 @@ pub struct SnapshotRecord {
     pub is_kept: bool,
     /// The volume's attachment epoch at the end of the revert that began with this snapshot; 0 if that is not recorded.
     pub reverted_epoch: u64,
+    /// The request that created it, if that had an id.
+    pub request: Option<RequestId>,
 }
 
 impl SnapshotRecord {
@@ -501,6 +505,7 @@ impl SnapshotRecord {
             frozen: false,
             is_kept: false,
             reverted_epoch: 0,
+            request: None,
         }
     }
 }

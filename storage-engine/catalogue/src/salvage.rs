@@ -468,6 +468,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
         hidden: false,
         binned: None,
         sharing: Sharing::default(),
+        request: None,
         policy,
     }
 }

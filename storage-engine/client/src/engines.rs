@@ -1,7 +1,7 @@
 //! The control API's client, with failover: it tries several addresses in turn until one answers, within one deadline for the whole
 //! command.
 //!
-//! Every call of the control API can be retried: reads change nothing, and mutations are idempotent by name. That makes it safe to try the
+//! Every call of the control API can be retried: reads change nothing, and mutations are idempotent, creations by their id. That makes it safe to try the
 //! next engine when one stops responding in the middle of a call.
 
 use std::error::Error;

@@ -76,7 +76,7 @@ const COMMANDS_ROWS: Rows = &[
     &["deletion", "drains", "policy", "sharing", "terms", "usage"],
     &["salvage", "snapshots"],
     &["bin", "clones", "differences", "group_snapshots", "history"],
-    &["update", "volumes"],
+    &["requests", "update", "volumes"],
     &["cancellation", "moves", "replicas", "tiers"],
     &["corrections", "replacement"],
     &["departures", "lost_disks"],

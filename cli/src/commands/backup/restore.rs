@@ -1,6 +1,7 @@
 //! `cairn backup restore`.
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
+use cairn_api::ids::RequestId;
 use cairn_api::reason::Reason;
 use cairn_api::spec::{Mutability, SETTINGS, VolumeSpec};
 use cairn_backup::restore::{is_whole, origin_of, pin};
@@ -10,6 +11,7 @@ use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Origin, Pin, 
 use super::job::{Job, to_cli_error};
 use super::lost;
 use crate::args::RestoreArgs;
+use crate::commands::creation::was_attached;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::ByteBar;
@@ -34,7 +36,14 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             new,
             args,
         )?,
-        Ok(there) if is_whole(&there) => return Err(taken(new)),
+        Ok(there) if !args.keep_existing && is_whole(&there) => return Err(taken(new)),
+        Ok(there) if !args.keep_existing && was_attached(&there) => {
+            return Err(CliError::new(
+                Kind::Conflict,
+                format!("volume '{new}' exists, and may have been written since its restore began"),
+                "choose another name, or resume that restore with --keep-existing",
+            ));
+        }
         there => check_resumed(there.map_err(to_cli_error)?, &args.settings.0)?,
     };
     // The newest backup may have been another when this was begun, or be deleted by now.
@@ -60,7 +69,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         ));
     }
     let lack: Option<String> = lost::lack(&origin.backup, &manifest);
-    if !args.no_wait {
+    if !args.no_wait && !is_whole(&volume) {
         lack.iter().for_each(|lack| remark(&format!("warning: {lack}")));
         remark(&format!(
             "Volume '{new}' can be used now. Let this run until it is fully restored."
@@ -73,7 +82,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         size_bytes: origin.backup.size_bytes,
         data_bytes: manifest.data_bytes(),
         cluster: manifest.subject.cluster,
-        whole: !args.no_wait,
+        whole: !args.no_wait || is_whole(&volume),
         lost: LackingView::all(&manifest.lost),
     })?;
     lost::refuse(lack, lost::RESTORED)
@@ -135,6 +144,7 @@ pub(super) fn create(
     warning.inspect(|warning| remark(&format!("warning: {warning}")));
     let wanted: CreateVolumeRequest = CreateVolumeRequest {
         restore_bytes: manifest.data_bytes(),
+        request_id: RequestId::random().to_string(),
         ..named.creation(new, &offered)
     };
     let made: Volume = cluster
@@ -188,8 +198,8 @@ pub(super) fn fill(
     fill(cluster, repository, volume, &|what, done, all| bar.say(what, done, all)).map_err(|error| {
         let how: &str = match error {
             Error::NotFound(_) => return to_cli_error(error),
-            Error::Damaged { .. } => "with --salvage to read what is intact",
-            _ => "to resume",
+            Error::Damaged { .. } => "with --keep-existing and --salvage to read what is intact",
+            _ => "with --keep-existing to resume",
         };
         let what: String = format!(
             "{error} (volume '{}' is not fully restored, and its reads wait: retry {how}, or delete it)",

@@ -108,6 +108,7 @@ impl Cluster {
                 name: name.to_owned(),
                 freeze: freeze.into(),
                 actor: api::Actor::Cairn.into(),
+                ..Default::default()
             };
             return Ok(vec![
                 self.call(&doing, async |client| client.create_snapshot(request.clone()).await)?,
@@ -118,6 +119,7 @@ impl Cluster {
             name: name.to_owned(),
             freeze: freeze.into(),
             actor: api::Actor::Cairn.into(),
+            ..Default::default()
         };
         Ok(self
             .call(&doing, async |client| {

@@ -14,7 +14,7 @@ mod sharing;
 mod snapshots;
 mod undo;
 
-use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, RequestId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::{Member, MemberKind};
 
@@ -69,6 +69,15 @@ fn disk_id(bytes: &[u8]) -> Result<DiskId, CodecError> {
 
 fn cluster_id(bytes: &[u8]) -> Result<ClusterId, CodecError> {
     id_bytes("cluster", bytes).map(ClusterId::from_bytes)
+}
+
+fn request_to_wire(id: RequestId) -> Vec<u8> {
+    id.to_bytes().to_vec()
+}
+
+fn request_from_wire(bytes: Option<&[u8]>) -> Result<Option<RequestId>, CodecError> {
+    let id = |bytes: &[u8]| id_bytes("client_request", bytes).map(RequestId::from_bytes);
+    bytes.map(id).transpose()
 }
 
 fn collect<T, U>(items: Vec<T>, convert: impl Fn(T) -> Result<U, CodecError>) -> Result<Vec<U>, CodecError> {

@@ -200,6 +200,7 @@ fn volume_to_wire(volume: VolumeRecord) -> wire::Volume {
         sharing: super::sharing::to_wire(volume.sharing),
         binned: volume.binned.map(super::undo::binned_to_wire),
         hidden: volume.hidden,
+        client_request: volume.request.map(super::request_to_wire),
     }
 }
 
@@ -231,6 +232,7 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
         sharing: super::sharing::from_wire(volume.sharing.unwrap_or_default())?,
         binned: volume.binned.map(super::undo::binned_from_wire),
         hidden: volume.hidden,
+        request: super::request_from_wire(volume.client_request.as_deref())?,
     })
 }
 

@@ -166,6 +166,7 @@ pub(super) fn to_wire(snapshot: &SnapshotRecord) -> wire::VolumeSnapshot {
             token: together.token,
         }),
         hidden: snapshot.hidden,
+        client_request: snapshot.request.map(super::request_to_wire),
     }
 }
 
@@ -193,6 +194,7 @@ pub(super) fn from_wire(snapshot: wire::VolumeSnapshot) -> Result<SnapshotRecord
             token: together.token,
         }),
         hidden: snapshot.hidden,
+        request: super::request_from_wire(snapshot.client_request.as_deref())?,
     })
 }
 

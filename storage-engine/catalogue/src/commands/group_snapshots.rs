@@ -72,6 +72,7 @@ pub(crate) fn create(
             frozen: false,
             is_kept: false,
             reverted_epoch: 0,
+            request: None,
         }));
         cluster.next_snapshot = cluster.next_snapshot.next();
     }

@@ -18,6 +18,7 @@
 //! | [`group_snapshots`] | crash-consistent snapshots of several volumes |
 //! | [`clones`] | volumes that start with the content of a volume, snapshot or backup |
 //! | [`volumes`] | creating volumes, and the reports about their replicas |
+//! | [`requests`] | telling a retry from another request for the same name |
 //! | [`replicas`] | changing the number of replicas |
 //! | [`moves`] | moving one replica to another disk |
 //! | [`cancellation`] | cancelling additional replicas, a pool move or a disk replacement |
@@ -44,6 +45,7 @@ pub(crate) mod policy;
 pub(crate) mod rebuilds;
 pub(crate) mod replacement;
 pub(crate) mod replicas;
+pub mod requests;
 pub(crate) mod salvage;
 pub(crate) mod settings;
 pub(crate) mod sharing;

@@ -178,6 +178,7 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
         frozen: false,
         is_kept: false,
         reverted_epoch: 0,
+        request: None,
     }
 }
 

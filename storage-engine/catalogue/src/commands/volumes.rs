@@ -164,6 +164,7 @@ pub(crate) fn create(
         hidden: false,
         binned: None,
         sharing: Sharing::default(),
+        request: None,
         policy: VolumePolicy::default(),
     };
     changes.extend([Change::Cluster(cluster), Change::Volume(volume)]);

@@ -7,6 +7,7 @@ mod encryption;
 mod group_snapshots;
 mod indices;
 pub(crate) mod replacement;
+mod requests;
 mod salvage;
 mod sharing;
 mod snapshots;

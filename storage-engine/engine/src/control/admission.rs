@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::observation::Observation;
-use cairn_catalogue::{Catalogue, Command, carry_out, decide};
+use cairn_catalogue::{Catalogue, Command, Outcome, carry_out, decide};
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
@@ -41,10 +41,14 @@ impl Trial {
         Self(catalogue.clone())
     }
 
-    pub(super) fn run(&mut self, command: &Command) -> Result<(), Status> {
-        let (_, changes) = decide(&self.0, command).map_err(route::refuse)?;
+    pub(super) fn run(&mut self, command: &Command) -> Result<Outcome, Status> {
+        let (outcome, changes) = decide(&self.0, command).map_err(route::refuse)?;
         let applied: LogIndex = self.0.applied;
         carry_out(&mut self.0, applied, &changes);
-        Ok(())
+        Ok(outcome)
+    }
+
+    pub(super) fn into_catalogue(self) -> Catalogue {
+        self.0
     }
 }

@@ -1,5 +1,5 @@
-//! Volume creation, in order: validate the request, look for an identical existing volume, choose the disks, wrap the data key, commit the
-//! record, and wait until the volume serves.
+//! Volume creation, in order: validate the request, look for the volume that it has created already, choose the disks, wrap the data
+//! key, commit the record, and wait until the volume serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, RequestId};
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
+use cairn_catalogue::commands::requests::check_volume as check_request;
 use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::Observation;
@@ -21,19 +22,20 @@ use cairn_catalogue::{
     Catalogue, Command, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, Terms,
     Tier, Update, VolumePhase, VolumePolicy,
 };
+use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::admission::{self, Turn};
+use super::admission::{self, Trial, Turn};
 use super::encryption::{self, DataKey};
 use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, hung, moves, overcommit, restore, terms};
+use super::{clones, hung, moves, overcommit, points, restore, terms};
 use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
-use crate::peers::{convert, feature_gates, observe, pools, survey};
+use crate::peers::{convert, feature_gates, observe, pools, requests, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
@@ -49,30 +51,21 @@ const RACES_MAX: u32 = 16;
 
 /// On the meta leader: makes the volume that is asked for, unless it is there.
 pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+    let id: Option<RequestId> = requests::admit_volume(engine, &request).await?;
     let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
     let terms: Terms = terms::of_creation(engine, &mut request).await?;
     if request.strict_spread {
         feature_gates::catalogue_with_permits(engine).await?;
     }
-    let mut turn: Option<Turn<'_>> = None;
-    let plan = if !request.source_backup.is_empty() {
-        let source: Source = restore::source(engine, &request).await?;
-        plan(
-            engine,
-            &request,
-            Some((source, turn.insert(admission::turn(engine).await?))),
-        )
-        .await?
-    } else if !request.source_volume.is_empty() {
-        clones::plan(engine, turn.insert(admission::turn(engine).await?), &request).await?
-    } else if request.source_snapshot.is_empty() {
-        plan(engine, &request, None).await?
-    } else {
-        let reason = "source_snapshot is a snapshot of source_volume, which is missing";
-        return Err(Status::invalid_argument(reason));
-    };
+    if request.keep_source {
+        keep_source(engine, &request, terms.clone(), &all).await?;
+    }
+    let (plan, turn): (Creation, Option<Turn<'_>>) = plan_any(engine, &request).await?;
     let (group, is_strict, writable_bytes) = match plan {
         Creation::Exists(group) => {
+            // Another request may have created it since the name was admitted.
+            id.map_or(Ok(()), |id| check_request(&engine.meta.view(), &request.name, id))
+                .map_err(refuse)?;
             inheritance::check_same(&engine.meta.view(), group, &named)?;
             terms::check_same(&engine.meta.view(), group, &terms)?;
             (group, false, None)
@@ -80,13 +73,9 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         Creation::New(mut volume) => {
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
             let policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
-            let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
-            let counts =
-                |view: &Catalogue| request.actor() != api::Actor::Cairn && view.volume_by_name(&volume.name).is_none();
-            let _admitted =
-                overcommit::admit(engine, |view| counts(view).then(|| (volume.pool.clone(), bytes))).await?;
+            let _admitted = admit_size(engine, &volume, request.actor()).await?;
             let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
-                volume.command(key, policy.as_ref())
+                requests::marked(volume.command(key, policy.as_ref()), id)
             })
             .await?;
             if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
@@ -113,6 +102,65 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         settings_applied: !named.is_empty() || !all.is_empty(),
         ..until_it_serves(engine, group).await?
     })
+}
+
+/// The plan for the kind of volume that is asked for, with the turn if that copies data.
+async fn plan_any<'a>(
+    engine: &'a Arc<Engine>,
+    request: &api::CreateVolumeRequest,
+) -> Result<(Creation, Option<Turn<'a>>), Status> {
+    if !request.source_backup.is_empty() {
+        let source: Source = restore::source(engine, request).await?;
+        let turn: Turn<'a> = admission::turn(engine).await?;
+        Ok((plan(engine, request, Some((source, &turn))).await?, Some(turn)))
+    } else if !request.source_volume.is_empty() {
+        let turn: Turn<'a> = admission::turn(engine).await?;
+        Ok((clones::plan(engine, &turn, request).await?, Some(turn)))
+    } else if request.source_snapshot.is_empty() {
+        Ok((plan(engine, request, None).await?, None))
+    } else {
+        let reason = "source_snapshot is a snapshot of source_volume, which is missing";
+        Err(Status::invalid_argument(reason))
+    }
+}
+
+/// Admits a volume under the overcommit limit. The caller keeps the result until the volume is in the catalogue.
+async fn admit_size<'a>(
+    engine: &'a Arc<Engine>,
+    volume: &NewVolume,
+    actor: api::Actor,
+) -> Result<Option<MutexGuard<'a, ()>>, Status> {
+    let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
+    let counts = |view: &Catalogue| actor != api::Actor::Cairn && view.volume_by_name(&volume.name).is_none();
+    overcommit::admit(engine, |view| counts(view).then(|| (volume.pool.clone(), bytes))).await
+}
+
+/// Keeps the recovery point that a clone is to be made of. That cannot be taken back, so the clone is first tried on a catalogue
+/// in which the point is kept.
+async fn keep_source(
+    engine: &Arc<Engine>,
+    request: &api::CreateVolumeRequest,
+    terms: Terms,
+    spec: &VolumeSpec,
+) -> Result<(), Status> {
+    let point: api::CreateSnapshotRequest = api::CreateSnapshotRequest {
+        volume: request.source_volume.clone(),
+        name: request.source_snapshot.clone(),
+        ..Default::default()
+    };
+    let mut turn: Turn<'_> = admission::turn(engine).await?;
+    turn.catalogue = points::as_if_kept(engine, &turn.catalogue, &point)?.into();
+    if let Creation::New(volume) = clones::plan(engine, &turn, request).await? {
+        let policy: Option<VolumePolicy> = policy(engine, &volume, terms, spec, 0).await?;
+        drop(admit_size(engine, &volume, request.actor()).await?);
+        let key: Option<PlannedEncryption> = match &volume.key {
+            Some(key) => Some(wrap_for_next(engine, &turn.catalogue, key).await?),
+            None => None,
+        };
+        Trial::new(&turn.catalogue).run(&volume.command(key, policy.as_ref()))?;
+    }
+    drop(turn);
+    points::keep(engine, point).await.map(drop)
 }
 
 /// The policy that a volume is created with, in one command. `None` while an engine lacks that command, if the volume can do without.
@@ -284,21 +332,36 @@ pub(super) async fn commit(
     };
     let _turn = engine.locks.encrypting().await;
     for _ in 0..RACES_MAX {
-        let catalogue = engine.meta.barrier().await?;
-        let next = |catalogue: &Catalogue| catalogue.cluster.as_ref().map(|cluster| cluster.next_group);
-        let number = next(&catalogue).unwrap_or_default();
-        let key = key.wrap(engine, encryption::owner(&catalogue, number)?).await?;
-        encryption::check_service(engine, &key).await?;
-        let planned = PlannedEncryption { volume: number, key };
+        let planned: PlannedEncryption = wrap_for_next(engine, &*engine.meta.barrier().await?, key).await?;
+        let number: GroupId = planned.volume;
         match engine.meta.execute(&command(Some(planned))).await {
             // Another volume has got the number: the key that was wrapped for it is nobody's, and is forgotten.
-            Err(MetaError::Refused(Refusal::Precondition(_))) if next(&engine.meta.view()) != Some(number) => {}
+            Err(MetaError::Refused(Refusal::Precondition(_))) if next_number(&engine.meta.view()) != number => {}
             verdict => return number_of(&verdict?),
         }
     }
     Err(Status::aborted(format!(
         "volume '{name}' was not created: {RACES_MAX} others were being created at the same time; retry"
     )))
+}
+
+fn next_number(catalogue: &Catalogue) -> GroupId {
+    catalogue
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.next_group)
+        .unwrap_or_default()
+}
+
+async fn wrap_for_next(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    key: &DataKey,
+) -> Result<PlannedEncryption, Status> {
+    let volume: GroupId = next_number(catalogue);
+    let key = key.wrap(engine, encryption::owner(catalogue, volume)?).await?;
+    encryption::check_service(engine, &key).await?;
+    Ok(PlannedEncryption { volume, key })
 }
 
 fn number_of(outcome: &Outcome) -> Result<GroupId, Status> {

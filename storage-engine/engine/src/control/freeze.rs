@@ -24,7 +24,7 @@ use super::snapshots;
 use super::tenants::admit_snapshots;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, volume_state};
+use crate::peers::{feature_gates, requests, volume_state};
 use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 use crate::state::attempts::SnapshotAttempt;
@@ -64,6 +64,13 @@ pub(super) async fn snapshot(
     engine: &Arc<Engine>,
     request: api::CreateSnapshotRequest,
 ) -> Result<api::Snapshot, Status> {
+    requests::admit_snapshots(
+        engine,
+        std::slice::from_ref(&request.volume),
+        &request.name,
+        &request.request_id,
+    )
+    .await?;
     // A retry must not see the snapshot before its mark: its caller would discard it.
     let attempt: Option<SnapshotAttempt<'_>> = engine.snapshot_attempts.begin_single(&request.volume, &request.name);
     if attempt.is_none() && request.freeze() == api::Freeze::Required {
@@ -94,6 +101,7 @@ pub(super) async fn group_snapshot(
 ) -> Result<api::ListSnapshotsReply, Status> {
     let _turn = engine.snapshot_attempts.take_turn().await;
     if request.actor() != api::Actor::Cairn {
+        requests::admit_snapshots(engine, &request.volumes, &request.name, &request.request_id).await?;
         admit_snapshots(engine, &request.volumes, &request.name).await?;
     }
     let take = async { Ok(group_snapshots::create(engine, request).await?.snapshots) };

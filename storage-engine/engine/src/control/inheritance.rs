@@ -59,6 +59,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         source_backup: was.source_backup,
         restore_bytes: was.restore_bytes,
         actor: was.actor,
+        keep_source: was.keep_source,
         force: was.force,
         near: was.near,
         near_only: was.near_only,

@@ -68,7 +68,9 @@ pub(super) async fn check_before_waking(
     let export: Box<Export> = settings(engine, &catalogue, volume, Epoch(0), request.clone()).into();
     let mut trial: Trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
-    trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))
+    trial
+        .run(&Command::Share(volume.group, SharingChange::Export(Some(export))))
+        .map(drop)
 }
 
 /// `ExportVolume`.

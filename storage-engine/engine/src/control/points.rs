@@ -6,14 +6,15 @@ use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
-use cairn_api::ids::SnapshotId;
+use cairn_api::ids::{LogIndex, SnapshotId};
 use cairn_api::labels::ROLLOUT;
 use cairn_api::reserved::Owner;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotRecord, UndoCommand, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, CommandReply};
 use tonic::{Request, Response, Status};
 
+use super::admission::Trial;
 use super::volume_leader::{self, Found, Leader};
 use super::{snapshots, update};
 use crate::access;
@@ -188,31 +189,64 @@ async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(
     Ok(())
 }
 
-/// On the meta leader.
-pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
-    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
-    let gone: Status = Status::not_found(format!(
+fn gone(request: &api::CreateSnapshotRequest) -> Status {
+    Status::not_found(format!(
         "volume '{}' has no recovery point '{}'",
-        volume.name, request.name
-    ));
+        request.volume, request.name
+    ))
+}
+
+/// The volume, and the command that keeps its recovery point or its worker's snapshot.
+fn keeping<'a>(
+    engine: &Engine,
+    catalogue: &'a Catalogue,
+    request: &api::CreateSnapshotRequest,
+) -> Result<(&'a VolumeRecord, Command), Status> {
+    let volume: &VolumeRecord = lookup::volume(catalogue, &request.volume)?;
     let keepable: Option<&SnapshotRecord> = catalogue.keepable(volume.group, &request.name);
     let command: UndoCommand = match (
         Point::named(&request.name),
         keepable.or_else(|| catalogue.snapshot_by_name(volume.group, &request.name)),
     ) {
         (Some(point), known) => {
-            volume_state::check_reserve(&catalogue, volume, usize::from(known.is_none()))?;
+            volume_state::check_reserve(catalogue, volume, usize::from(known.is_none()))?;
             UndoCommand::Keep(volume.group, point.id())
         }
         (None, Some(own))
-            if own.kept_name() == request.name && feature_gates::are_known(engine, &catalogue, Feature::History) =>
+            if own.kept_name() == request.name && feature_gates::are_known(engine, catalogue, Feature::History) =>
         {
             UndoCommand::SetKept(volume.group, own.id, true)
         }
-        (None, _) => return Err(gone),
+        (None, _) => return Err(gone(request)),
     };
-    let outcome: Outcome = engine.meta.execute(&Command::Undo(command)).await?;
+    Ok((volume, Command::Undo(command)))
+}
+
+/// The catalogue as [`keep`] would leave it.
+pub(super) fn as_if_kept(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    request: &api::CreateSnapshotRequest,
+) -> Result<Catalogue, Status> {
+    let (volume, command): (&VolumeRecord, Command) = keeping(engine, catalogue, request)?;
+    let mut trial: Trial = Trial::new(catalogue);
+    if let Outcome::Snapshot(snapshot) = trial.run(&command)? {
+        // Volumes only grow, so the point is no larger.
+        trial.run(&Command::Snapshot(SnapshotCommand::Report {
+            group: volume.group,
+            snapshot,
+            made: Some((LogIndex(0), volume.size_bytes)),
+        }))?;
+    }
+    Ok(trial.into_catalogue())
+}
+
+/// On the meta leader.
+pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let (volume, command): (&VolumeRecord, Command) = keeping(engine, &catalogue, &request)?;
+    let gone: Status = gone(&request);
+    let outcome: Outcome = engine.meta.execute(&command).await?;
     let kept: api::Snapshot = api::Snapshot {
         name: request.name,
         ..snapshots::until_taken(engine, volume, outcome, gone).await?

@@ -22,7 +22,7 @@ use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, route, snapshot_space, standing, volume_state};
+use crate::peers::{lookup, requests, route, snapshot_space, standing, volume_state};
 use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
@@ -46,7 +46,8 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
         name: request.name.clone(),
         created_unix_s: now_unix_s(),
     };
-    let outcome: Outcome = exempt::execute(engine, &Command::Snapshot(command), request.actor()).await?;
+    let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
+    let outcome: Outcome = exempt::execute(engine, &command, request.actor()).await?;
     drop(turn);
     until_taken(
         engine,

@@ -37,6 +37,7 @@ pub(crate) mod purge;
 pub(crate) mod quorum;
 pub(crate) mod remains;
 pub(crate) mod report;
+pub(crate) mod requests;
 pub mod route;
 pub(crate) mod snapshot_space;
 pub(crate) mod standing;

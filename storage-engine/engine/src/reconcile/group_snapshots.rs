@@ -32,7 +32,7 @@ use super::write_barrier;
 use crate::clock::now_unix_s;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
-use crate::peers::{convert, exempt, volume_state};
+use crate::peers::{convert, exempt, requests, volume_state};
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
@@ -95,7 +95,8 @@ async fn attempt(
         created_unix_s: now_unix_s(),
         token,
     };
-    match exempt::execute(engine, &Command::Snapshot(command), request.actor()).await {
+    let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
+    match exempt::execute(engine, &command, request.actor()).await {
         Ok(Outcome::Snapshot(_)) => {}
         Ok(_) => return Err(Status::internal("snapshots were created without numbers").into()),
         Err(error) if is_going(&catalogue, &wanted, &request.name) => return Err(Failure::Again(error.to_string())),

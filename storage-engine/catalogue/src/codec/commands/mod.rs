@@ -18,8 +18,11 @@ use crate::records::WrappedKey;
 
 /// Encodes a command for the log.
 pub fn encode_command(request: u64, command: &Command) -> Vec<u8> {
-    let kind = Some(command_to_wire(command.clone()));
-    wire::Command { request, kind }.encode_to_vec()
+    let message: wire::Command = wire::Command {
+        request,
+        ..message_to_wire(command.clone())
+    };
+    message.encode_to_vec()
 }
 
 pub(super) fn command_to_wire(command: Command) -> Kind {
@@ -74,7 +77,8 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
         Command::Tenancy(command) => Kind::Tenancy(tenancy::command_to_wire(*command)),
         Command::Update(update) => Kind::Update(update_to_wire(*update)),
-        Command::Exempt(command) => Kind::Exempt(nested_to_wire(*command).into()),
+        Command::Exempt(command) => Kind::Exempt(message_to_wire(*command).into()),
+        Command::Requested(_, command) => command_to_wire(*command),
         Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
         Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
@@ -97,10 +101,15 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         what: "a command",
         source,
     })?;
-    Ok((
-        message.request,
-        command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?,
-    ))
+    Ok((message.request, message_from_wire(message)?))
+}
+
+fn message_from_wire(message: wire::Command) -> Result<Command, CodecError> {
+    let command: Command = command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?;
+    Ok(match super::request_from_wire(message.client_request.as_deref())? {
+        Some(id) => Command::Requested(id, command.into()),
+        None => command,
+    })
 }
 
 fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
@@ -159,9 +168,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
         Kind::Tenancy(message) => tenancy::command_from_wire(message)?.into(),
         Kind::Update(message) => update_from_wire(message).into(),
-        Kind::Exempt(message) => {
-            Command::Exempt(command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?.into())
-        }
+        Kind::Exempt(message) => Command::Exempt(message_from_wire(*message)?.into()),
         Kind::Undo(message) => Command::Undo(super::undo::command_from_wire(message)?),
         Kind::Share(message) => super::sharing::command_from_wire(message)?,
         Kind::Placement(message) => placement::command_from_wire(message)?.into(),
@@ -244,9 +251,14 @@ fn limit_to_wire(group: GroupId, change: LimitChange) -> wire::LimitVolume {
     }
 }
 
-fn nested_to_wire(command: Command) -> wire::Command {
+/// The id of a request stands beside the kind, where earlier releases pass over it.
+fn message_to_wire(command: Command) -> wire::Command {
     wire::Command {
         request: 0,
+        client_request: match &command {
+            Command::Requested(id, _) => Some(super::request_to_wire(*id)),
+            _ => None,
+        },
         kind: Some(command_to_wire(command)),
     }
 }

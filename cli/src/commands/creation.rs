@@ -1,0 +1,78 @@
+//! What the commands that create a volume or snapshot share: a name in use is a conflict, unless they have `--keep-existing`.
+
+use cairn_api::control::{GetSnapshotRequest, GetVolumeRequest, SnapshotState, Volume, VolumeState};
+use cairn_api::features::Feature;
+use cairn_api::ids::RequestId;
+
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+use crate::output::remark;
+
+/// The `request_id` for all attempts to create a volume of this name.
+pub(super) async fn volume_request(context: &Context, name: &str, keep_existing: bool) -> Result<String, CliError> {
+    let request: GetVolumeRequest = GetVolumeRequest { name: name.to_owned() };
+    let found = context
+        .engines
+        .glance(async |client| client.get_volume(request.clone()).await)
+        .await;
+    let is_taken: bool = found.is_some_and(|own| own.get_ref().state() != VolumeState::Deleting);
+    request_id(context, is_taken.then(|| format!("volume '{name}'")), keep_existing).await
+}
+
+/// The same for a snapshot of a volume. A group snapshot is all or nothing, so its first volume stands for it.
+pub(super) async fn snapshot_request(
+    context: &Context,
+    volume: &str,
+    name: &str,
+    keep_existing: bool,
+) -> Result<String, CliError> {
+    let request: GetSnapshotRequest = GetSnapshotRequest {
+        volume: volume.to_owned(),
+        name: name.to_owned(),
+    };
+    let found = context
+        .engines
+        .glance(async |client| client.get_snapshot(request.clone()).await)
+        .await;
+    let is_taken: bool = found.is_some_and(|own| own.get_ref().state() != SnapshotState::Deleting);
+    request_id(
+        context,
+        is_taken.then(|| format!("snapshot '{name}' of volume '{volume}'")),
+        keep_existing,
+    )
+    .await
+}
+
+/// The engines decide on a conflict, unless some ignore the id: then what was `taken` before the first attempt has to.
+async fn request_id(context: &Context, taken: Option<String>, keep_existing: bool) -> Result<String, CliError> {
+    if keep_existing {
+        taken.inspect(|what| remark(&format!("The {what} already exists, and is unchanged.")));
+        return Ok(String::new());
+    }
+    if let Some(what) = taken
+        && context
+            .engine_without(Feature::Requests, "cannot check the name")
+            .await?
+            .is_some()
+    {
+        return Err(CliError::new(Kind::Conflict, format!("{what} already exists"), REMEDY));
+    }
+    Ok(RequestId::random().to_string())
+}
+
+const REMEDY: &str = "choose another name, or accept the existing one with --keep-existing";
+
+/// Adds the remedy to a conflict of a request that has an id.
+pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
+    if error.kind == Kind::Conflict && !request_id.is_empty() {
+        error.with_remedy(REMEDY)
+    } else {
+        error
+    }
+}
+
+/// Whether a client has had the right to write to a volume.
+pub(super) fn was_attached(volume: &Volume) -> bool {
+    let mut replicas = volume.replicas.iter().flat_map(|replica| &replica.status);
+    replicas.any(|status| status.epoch > 0)
+}
