@@ -449,6 +449,7 @@ fn tenancy_commands() -> impl Strategy<Value = Command> {
                 month: 202_612,
                 has_all_engines: true,
                 is_last: kind == 6,
+                by_labels: false,
                 readings: [(number, reading)].into(),
             }),
         })

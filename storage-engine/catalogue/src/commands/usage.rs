@@ -2,6 +2,8 @@
 //!
 //! A sample names the one before it, and each volume's meter names its last. So nothing counts twice, whoever repeats a part. Requests
 //! are sent as the engines' running counters, so those of a sample that is lost count with the next.
+//!
+//! A row never changes its labels, since that would move what it has accrued to somebody else's bill. New labels begin another row.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,17 +22,36 @@ use crate::wire::{BackupReport, Backups, Counter, Meter, Meters, Month, Reading,
 const MONTHS_MAX: usize = 14;
 /// Of a month. Further volumes are summed up by tenant and pool.
 const ROWS_MAX: usize = 20_000;
+/// Of one volume in a month, so that its labels cannot use up the rows of others. Further ones are summed up like further volumes.
+const LABEL_SETS_MAX: usize = 32;
 
-fn row<'a>(month: &'a mut Month, [tenant, pool, name]: [&str; 3], volume: Option<&VolumeRecord>) -> &'a mut UsageRow {
+/// The row for a volume, or with `None` for the backups of a deleted one, which have `recorded` labels.
+fn row<'a>(
+    month: &'a mut Month,
+    sample: &Sample,
+    [tenant, pool, name]: [&str; 3],
+    volume: Option<&VolumeRecord>,
+    recorded: &BTreeMap<String, String>,
+) -> &'a mut UsageRow {
     let pool: &str = volume.and_then(|volume| volume.policy.wanted_pool()).unwrap_or(pool);
-    let key: String = format!("{tenant}/{pool}/{name}");
-    if month.rows.len() >= ROWS_MAX && !month.rows.contains_key(&key) {
+    let mut labels: BTreeMap<String, String> = recorded.clone();
+    labels.retain(|key, _| volume.is_none() || is_for_reports(key));
+    let has_space: bool = month.rows.len() < ROWS_MAX;
+    let first: String = format!("{tenant}/{pool}/{name}");
+    let further = (1..LABEL_SETS_MAX).map(|number| format!("{first}/{number}"));
+    let fits = |key: &String| {
+        month
+            .rows
+            .get(key)
+            .map_or(has_space, |row| !sample.by_labels || row.labels == labels)
+    };
+    let Some(key) = std::iter::once(first.clone()).chain(further).find(fits) else {
         return month.rows.entry(format!("{tenant}/{pool}/")).or_default();
-    }
+    };
     let row: &mut UsageRow = month.rows.entry(key).or_default();
-    if let Some(volume) = volume {
-        row.labels.clone_from(&volume.policy.labels);
-        row.labels.retain(|key, _| is_for_reports(key));
+    // Samples without `by_labels` are in the log, and keep their effect.
+    if volume.is_some() || (has_space && *row == UsageRow::default()) {
+        row.labels = labels;
     }
     row
 }
@@ -82,6 +103,7 @@ impl Meter {
 fn charge(
     catalogue: &Catalogue,
     month: &mut Month,
+    sample: &Sample,
     volume: &VolumeRecord,
     now: &Reading,
     served: (u64, u64),
@@ -92,7 +114,13 @@ fn charge(
     if !is_kept && served.0 == 0 {
         return;
     }
-    let row: &mut UsageRow = row(month, [&volume.policy.terms.tenant, "", &volume.name], Some(volume));
+    let row: &mut UsageRow = row(
+        month,
+        sample,
+        [&volume.policy.terms.tenant, "", &volume.name],
+        Some(volume),
+        &volume.policy.labels,
+    );
     (row.requests, row.bytes) = (
         row.requests.saturating_add(served.0),
         row.bytes.saturating_add(served.1),
@@ -132,6 +160,7 @@ pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
             charge(
                 catalogue,
                 &mut month,
+                sample,
                 volume,
                 meter.advance(sample, reading),
                 served,
@@ -141,11 +170,8 @@ pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
     }
     if sample.is_last {
         for (tenant, name, volume, space) in catalogue.backup_space() {
-            let has_own_row: bool = month.rows.len() < ROWS_MAX;
-            let row: &mut UsageRow = row(&mut month, [tenant, &space.pool, name], volume);
-            if has_own_row && volume.is_none() && *row == UsageRow::default() {
-                row.labels.clone_from(&space.labels);
-            }
+            let labels: &BTreeMap<String, String> = volume.map_or(&space.labels, |volume| &volume.policy.labels);
+            let row: &mut UsageRow = row(&mut month, sample, [tenant, &space.pool, name], volume, labels);
             accrue(&mut row.backup_block_s, space.bytes, sample.seconds);
         }
         meters

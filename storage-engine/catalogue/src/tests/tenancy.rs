@@ -151,6 +151,7 @@ fn repeated_and_abandoned_samples_count_each_second_and_request_once() {
             has_all_engines: true,
             is_last,
             readings: [(FIRST.get(), reading)].into(),
+            by_labels: true,
         })
         .into();
         run(&mut catalogue, &command).unwrap();
@@ -165,6 +166,45 @@ fn repeated_and_abandoned_samples_count_each_second_and_request_once() {
         ),
         (40, 40, 13)
     );
+}
+
+#[test]
+fn usage_stays_with_the_labels_of_its_time() {
+    let billed = |by_labels: bool, teams: &[String]| {
+        let mut catalogue: Catalogue = shop(&[]);
+        for (after_unix_s, team) in (0..).zip(teams) {
+            let label = |own: &mut crate::VolumeRecord| _ = own.policy.labels.insert("team".to_owned(), team.clone());
+            catalogue.volumes.update(FIRST, label).unwrap();
+            let reading: Reading = Reading {
+                stored_bytes: Some(4096),
+                ..Reading::default()
+            };
+            let sample: Sample = Sample {
+                after_unix_s,
+                unix_s: after_unix_s + 1,
+                seconds: 1,
+                month: 1,
+                has_all_engines: true,
+                is_last: true,
+                readings: [(FIRST.get(), reading)].into(),
+                by_labels,
+            };
+            run(&mut catalogue, &TenancyCommand::Sample(sample).into()).unwrap();
+        }
+        let line = |row: &UsageRow| {
+            format!(
+                "{} {}",
+                row.labels.get("team").map_or("none", String::as_str),
+                row.stored_block_s
+            )
+        };
+        Vec::from_iter(catalogue.accounts.months[&1].rows.values().map(line))
+    };
+    let teams: [String; 4] = ["shop", "blog", "shop", "blog"].map(str::to_owned);
+    assert_eq!(billed(true, &teams[..3]), ["shop 2", "blog 1"]);
+    assert_eq!(billed(false, &teams), ["blog 4"]);
+    let many: Vec<String> = billed(true, &Vec::from_iter((0..40).map(|number| format!("t{number}"))));
+    assert_eq!((many.len(), many[0].as_str()), (33, "none 8"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ const PAGE_ROWS: u32 = 500;
 #[expect(clippy::cast_precision_loss, reason = "15 digits suffice for a report")]
 fn row((key, own): (&String, &UsageRow)) -> api::UsageRow {
     let byte_s = |block_s: u64| block_s as f64 * BLOCK_BYTES as f64;
-    let mut parts = key.splitn(3, '/').map(str::to_owned);
+    let mut parts = key.split('/').map(str::to_owned);
     let [tenant, pool, volume]: [String; 3] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     api::UsageRow {
         volume,

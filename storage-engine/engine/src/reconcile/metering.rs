@@ -87,6 +87,7 @@ async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
         ClusterTraffic::gather(engine)
     );
     sample.has_all_engines = traffic.has_all_engines;
+    sample.by_labels = feature_gates::are_known(engine, &view, Feature::UsageByLabels);
     let mut bytes: usize = 0;
     for volume in view.volumes.values() {
         let mut reading: Reading = traffic.volumes.remove(&volume.group.get()).unwrap_or_default();
