@@ -21,8 +21,10 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, Snapshot), (West, Revert), (West, Write), (West, Revert)]),
     ("the dry run of a revert knows a fence",
         &[(West, Snapshot), (West, CopyCreate), (West, Round), (East, Round), (West, Demote), (West, Revert)]),
-    ("`volume create` can be repeated after a sleep",
+    ("`volume create --keep-existing` knows a volume that has slept",
         &[(West, Sleep), (West, Wake), (West, Create)]),
+    ("a name in use is a conflict",
+        &[(West, Create), (West, Snapshot), (West, Clone), (West, Write), (West, Snapshot), (West, Clone)]),
     ("the dry run of a revert knows a quota",
         &[(West, Snapshot), (West, SetTenant), (West, SetQuota), (West, Revert)]),
     ("a standby has all settings, and fails over at its quota",
@@ -48,6 +50,8 @@ pub(crate) fn steps(example: &[(Site, Operation)]) -> Vec<Step> {
     let step = |(index, &(site, operation)): (u32, &(Site, Operation))| match operation {
         Write => Step::new(site, operation, "v", 7 * index),
         Clone => Step::new(site, operation, "v", 0).to("w"),
+        // With --keep-existing.
+        Create if example.contains(&(West, Wake)) => Step::new(site, operation, "v", 1),
         // With two replicas.
         CreateReplicated | Replicas => Step::new(site, operation, "v", 5),
         // Without a lease, which a forced promotion would wait for.

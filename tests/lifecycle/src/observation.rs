@@ -83,6 +83,18 @@ fn is_at_rest(volume: &Value) -> bool {
         && !has_writer(volume)
 }
 
+/// A command that was killed may have left a snapshot that is yet to be taken.
+fn taken_snapshots(world: &World, site: Site) -> Result<Value> {
+    wait::until("all snapshots are taken", world.timeout, || {
+        let listed: Value = world.ask(site, "snapshot list")?;
+        ensure!(
+            items(&listed["snapshots"]).all(|own| own["state"] != "creating"),
+            "{listed}"
+        );
+        Ok(listed)
+    })
+}
+
 fn sorted(names: impl Iterator<Item = impl ToString>) -> Vec<String> {
     let mut names: Vec<String> = names.map(|name| name.to_string()).collect();
     names.sort();
@@ -112,7 +124,7 @@ impl Observation {
             .keys()
             .map(|name| (name.clone(), SeenSnapshots::default()))
             .collect();
-        for snapshot in items(&world.ask(site, "snapshot list")?["snapshots"]) {
+        for snapshot in items(&taken_snapshots(world, site)?["snapshots"]) {
             let (owner, name): (&str, &str) = (text(&snapshot["volume"]), text(&snapshot["name"]));
             if snapshot["state"] != "ready" {
                 continue;

@@ -55,11 +55,11 @@ macro_rules! operations {
 }
 
 operations! {
-    Create           2 "volume create {volume} --size 256KiB --replicas 1"
+    Create           2 "volume create {volume} --size 256KiB --replicas 1 |--keep-existing"
     CreateReplicated 2 "volume create {volume} --size 256KiB --replicas 3|2"
-    CreateEncrypted  2 "volume create {volume} --size 256KiB --replicas 1 --encrypted"
-    Clone            2 "volume clone {volume} {other} --wait"
-    CloneSnapshot    2 "volume clone {volume}@{snapshot} {other}"
+    CreateEncrypted  2 "volume create {volume} --size 256KiB --replicas 1 --encrypted |--keep-existing"
+    Clone            2 "volume clone {volume} {other} --wait |--keep-existing"
+    CloneSnapshot    2 "volume clone {volume}@{snapshot} {other} |--keep-existing"
     Write           10 ""
     Trim             2 ""
     Resize           2 "volume resize {volume} --size 512KiB"
@@ -80,11 +80,11 @@ operations! {
     Detach           2 "volume detach {volume} --force"
     Export           1 "volume export {volume} --iscsi"
     Unexport         2 "volume unexport {volume}"
-    Snapshot         3 "snapshot create {volume} --name {snapshot}"
+    Snapshot         3 "snapshot create {volume} --name {snapshot} |--keep-existing"
     DeleteSnapshot   3 "snapshot delete {volume}@{snapshot}"
     UndeleteSnapshot 3 "snapshot undelete {volume}@{snapshot}"
     Revert           4 "volume revert {volume} --to {snapshot} --undo-snapshot {undo}"
-    Preview          1 "volume revert {volume} --to {snapshot} --preview {other}"
+    Preview          1 "volume revert {volume} --to {snapshot} --preview {other} |--keep-existing"
     CancelRevert     1 "volume revert {volume} --cancel"
     Delete           2 "volume delete {volume}"
     DeleteForce      2 "volume delete {volume} --force --snapshots"
@@ -101,10 +101,10 @@ operations! {
     Verify           1 "backup verify vault/{volume}@{backup} --restore"
     Restore          3 "backup restore vault/{volume}@{backup} {other} --replicas 1"
     RestoreNoWait    2 "backup restore vault/{volume}@{backup} {other} --replicas 1 --no-wait"
-    DeleteBackup     1 "backup delete vault/{volume}@{backup}"
+    DeleteBackup     1 "backup delete vault/{volume}@{backup} --force|"
     Collect          1 "backup collect vault --keep-woken 0"
     CopyCreate       3 "copy create vault/shop {members} --fence-after 1h|0"
-    CopySet          1 "copy set vault/shop {members}"
+    CopySet          1 "copy set vault/shop {members}|--remove={volume}"
     Round            8 "copy run vault/shop --once --replicas 1"
     StalledRound     2 "copy run vault/shop --once --replicas 1"
     Demote           4 "copy demote vault/shop"
@@ -204,6 +204,11 @@ impl Step {
             }
     }
 
+    /// Whether it asks for an existing volume or snapshot, if there is one.
+    pub(crate) fn keeps_existing(&self) -> bool {
+        self.words().ends_with("--keep-existing")
+    }
+
     pub(crate) const fn snapshot(&self) -> Name {
         SNAPSHOTS[self.number as usize % SNAPSHOTS.len()]
     }
@@ -228,6 +233,7 @@ impl Step {
             .collect();
         chosen
             .join(" ")
+            .trim_end()
             .replace("{volume}", self.volume)
             .replace("{other}", self.other)
             .replace("{snapshot}", self.snapshot())

@@ -67,8 +67,7 @@ impl Model {
         let is_primary: bool = is_own && !copy.is_demoted;
         match step.operation {
             CopyCreate | CopySet if is_primary => {
-                let members: BTreeSet<Name> = step.members().into_iter().collect();
-                require(step.operation == CopySet || members == copy.members)?;
+                let members: BTreeSet<Name> = copy.members_after(step)?;
                 self.dismiss(site, &(&copy.members - &members), true);
                 copy.is_regular &= members == copy.members;
                 copy.members = members;
@@ -262,10 +261,18 @@ impl Model {
         };
         let has_stranger: bool = members(copy.primary.other()).any(|volume| volume.role == Role::None);
         let is_own: bool = copy.primary == step.site;
+        // A former primary may have grown after its last round, and a volume never shrinks.
+        let is_larger = |name: &Name| {
+            let blocks = |site: Site| self.at(site).volumes.get(name).map(|own| own.data.image.blocks);
+            blocks(copy.primary.other()) > blocks(copy.primary)
+        };
+        let is_fit: bool = !copy.members.iter().any(is_larger);
         match step.operation {
             Round | StalledRound => is_own || !has_stranger,
-            Demote => is_own && (copy.is_demoted || (copy.has_standby && members(step.site).all(Volume::is_free))),
-            Promote => is_own || (copy.is_demoted && !has_stranger),
+            Demote => {
+                is_own && (copy.is_demoted || (copy.has_standby && is_fit && members(step.site).all(Volume::is_free)))
+            }
+            Promote => is_own || (copy.is_demoted && is_fit && !has_stranger),
             ForcePromote => !copy.round.is_empty() && !has_stranger,
             CopyDelete => is_own && !copy.is_demoted,
             _ => false,
@@ -274,6 +281,16 @@ impl Model {
 }
 
 impl Replication {
+    /// The members that `copy create` or `copy set` asks for. Only `--remove` drops one.
+    fn members_after(&self, step: &Step) -> Option<BTreeSet<Name>> {
+        let named: BTreeSet<Name> = step.members().into_iter().collect();
+        match (step.operation, step.side()) {
+            (CopySet, 0) => named.is_superset(&self.members).then_some(named),
+            (CopySet, _) => Some(&self.members - &[step.volume].into()).filter(|left| !left.is_empty()),
+            _ => (named == self.members).then_some(named),
+        }
+    }
+
     /// The round's volumes that are still members, or all if none is.
     fn applied(&self) -> BTreeMap<Name, Data> {
         let mut still: BTreeMap<Name, Data> = self.round.clone();

@@ -47,7 +47,10 @@ impl Model {
                 let filling = volumes.filter(|own| matches!(own.content, Content::Waking | Content::Restoring));
                 filling.for_each(|volume| volume.content = Content::Whole);
             }
-            RemoveTarget => require(!cluster.has_sleeper())?,
+            RemoveTarget => {
+                let is_restoring: bool = cluster.volumes.values().any(|own| own.content == Content::Restoring);
+                require(!cluster.has_sleeper() && !is_restoring)?;
+            }
             // Every revert has ended by the next step.
             CancelRevert => return None,
             SetQuota | DeleteQuota => cluster.has_quota = step.operation == SetQuota,
@@ -89,13 +92,24 @@ impl Model {
         }
     }
 
-    pub(super) fn wake_for_client(&mut self, step: &Step) {
+    fn wake_for_client(&mut self, step: &Step) {
         if let Some(volume) = self.at_mut(step.site).volumes.get_mut(step.volume)
             && volume.content == Content::Asleep
             && matches!(step.operation, Write | Trim | Attach | Export)
         {
             volume.content = Content::Waking;
         }
+    }
+}
+
+impl Model {
+    /// What may hold once the NBD client of a write or a trim has connected, whatever becomes of its request.
+    pub(crate) fn after_connecting(&self, step: &Step) -> [Self; 2] {
+        let mut next: Self = self.clone();
+        if matches!(step.operation, Write | Trim) {
+            next.wake_for_client(step);
+        }
+        [self.clone(), next]
     }
 }
 
@@ -108,7 +122,8 @@ impl Cluster {
         let (replicas, is_encrypted): (usize, bool) = wanted(step);
         if let Some(own) = self.volumes.get(step.volume) {
             return require(
-                (own.replicas, own.data.is_encrypted, own.data.image.blocks) == (replicas, is_encrypted, SMALL),
+                step.keeps_existing()
+                    && (own.replicas, own.data.is_encrypted, own.data.image.blocks) == (replicas, is_encrypted, SMALL),
             );
         }
         require(replicas == 1 || step.site == Site::East)?;
@@ -125,7 +140,7 @@ impl Cluster {
         let snapshot: Option<Name> = (step.operation != Clone).then(|| step.snapshot());
         let origin: Origin = Origin::Cloned(step.volume, snapshot);
         if let Some(own) = self.volumes.get(step.other) {
-            return require(own.origin == origin);
+            return require(step.keeps_existing() && own.origin == origin);
         }
         let source: &Volume = self.owners().get(step.volume).copied()?;
         let mut clone: Volume = Volume::new(source.data.clone(), source.replicas, origin);
@@ -144,6 +159,9 @@ impl Cluster {
             self.add(step.other, volume)?;
         }
         let volume: &mut Volume = self.volumes.get_mut(step.other)?;
+        // Only an unfinished restore is resumed, and only while that gives the backup's content.
+        let is_untouched: bool = backup.is_none_or(|data| data.image.written == volume.data.image.written);
+        require(volume.content == Content::Restoring && is_untouched)?;
         if step.operation == Restore {
             volume.content = Content::Whole;
         }
@@ -214,7 +232,7 @@ impl Volume {
     fn apply_to_snapshots(&mut self, step: &Step) -> Option<()> {
         let name: Name = step.snapshot();
         match step.operation {
-            Snapshot if self.snapshots.contains_key(name) => {}
+            Snapshot if self.snapshots.contains_key(name) => require(step.keeps_existing())?,
             Snapshot => drop(self.snapshots.insert(name, self.present()?.image.clone())),
             DeleteSnapshot => {
                 let image: Image = self.snapshots.remove(name)?;

@@ -1,7 +1,7 @@
 //! What the manual says of volumes, as plain values. It shares no code with the product.
 //!
-//! The model does not decide every refusal. It says what a step has done if it succeeded ([`Model::after`]), that a refusal changes
-//! nothing ([`Model::after_refusal`]), and which steps must succeed ([`Model::promises`]). Where the manual allows several results,
+//! The model does not decide every refusal. It says what a step has done if it succeeded ([`Model::after`]), and which steps must
+//! succeed ([`Model::promises`]). A refusal changes nothing. Where the manual allows several results,
 //! it returns all, and the next observation drops the wrong ones.
 
 mod bin;
@@ -48,7 +48,7 @@ pub(crate) enum Role {
     Standby,
 }
 
-/// The command that made a volume, which may be repeated.
+/// The command that made a volume, which `--keep-existing` compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Created,
@@ -112,7 +112,7 @@ impl Volume {
 
     fn uses_bin(&self) -> bool {
         let retention: Option<&String> = self.data.settings.get(&Setting::Bin);
-        retention.map_or(!self.data.is_encrypted, |seconds| seconds != "0")
+        retention.is_none_or(|seconds| seconds != "0")
     }
 }
 
@@ -191,13 +191,5 @@ impl Model {
 
     pub(crate) fn is_changed_by(&self, step: &Step) -> bool {
         self.after(step).iter().any(|next| next != self)
-    }
-
-    /// What may hold after it was refused. Any command of a copy may fence a former primary, and any client may wake a volume.
-    pub(crate) fn after_refusal(&self, step: &Step) -> BTreeSet<Self> {
-        let mut next: Self = self.clone();
-        next.match_fences_to_role(step);
-        next.wake_for_client(step);
-        [self.clone(), next].into()
     }
 }

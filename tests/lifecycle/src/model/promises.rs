@@ -17,8 +17,9 @@ impl Model {
             }
             Undelete | UndeleteAs => cluster.binned(step.volume).count() == 1,
             Restore | RestoreNoWait => is_new,
-            EmptyBin | Collect | SetQuota | Restart | DeleteBackup | Serve | Scrub | DeleteSnapshot
-            | UndeleteSnapshot => true,
+            EmptyBin | Collect | SetQuota | Restart | Serve | Scrub | DeleteSnapshot | UndeleteSnapshot => true,
+            // Without --force, it may be the last of its volume.
+            DeleteBackup => step.side() == 0,
             DeleteQuota => cluster.has_quota,
             // A disk may still have deleted volumes of that name.
             DiskExport => false,

@@ -86,7 +86,7 @@ impl World {
 
     fn add_target(&self, site: Site) -> Result<()> {
         let add: Tool = self.cairn(site, "backup target add vault dir").arg(self.vault());
-        add.arg("--recovery-key-file")
+        add.args(["--allow-local-sleep", "--recovery-key-file"])
             .arg(self.vault().with_extension("key"))
             .ok()
             .map(drop)
