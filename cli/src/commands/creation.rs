@@ -46,7 +46,7 @@ pub(super) async fn snapshot_request(
 /// The engines decide on a conflict, unless some ignore the id: then what was `taken` before the first attempt has to.
 async fn request_id(context: &Context, taken: Option<String>, keep_existing: bool) -> Result<String, CliError> {
     if keep_existing {
-        taken.inspect(|what| remark(&format!("The {what} already exists, and is unchanged.")));
+        taken.inspect(|what| remark(&format!("The {what} already exists.")));
         return Ok(String::new());
     }
     if let Some(what) = taken

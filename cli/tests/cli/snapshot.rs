@@ -36,11 +36,8 @@ Export:     data@monday
 Frozen:     no
 "
     );
-    assert_eq!(
-        cairn("snapshot create data --name monday").ok(),
-        made,
-        "asked twice is done once"
-    );
+    assert_eq!(cairn("snapshot create data --name monday").code, 4);
+    assert_eq!(cairn("snapshot create data --name monday --keep-existing").stdout, made);
     assert_eq!(
         cairn("snapshot list data").ok(),
         "\
@@ -155,6 +152,7 @@ fn a_snapshot_that_is_deleted_before_it_is_ready_is_an_error() {
         .snapshots
         .values_mut()
         .for_each(|snapshot| snapshot.set_state(cairn_api::control::SnapshotState::Deleting));
+    fake.state().looks_until_ready = u32::MAX;
     let ran = run(&line);
     assert!(
         ran.code == 1 && ran.stderr.contains("it was deleted meanwhile"),

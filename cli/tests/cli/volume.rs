@@ -36,16 +36,21 @@ REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK    STATE
 }
 
 #[test]
-fn create_again_succeeds_and_with_another_size_is_a_conflict() {
+fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
     let fake = member();
     let create = |size| run(&format!("--engine {} volume create data --size {size}", fake.address));
     create("1GiB").ok();
-    create("1GiB").ok();
-    let ran = create("2GiB");
+    assert_eq!(create("1GiB").code, 4);
+    let kept = create("1GiB --keep-existing");
+    assert_eq!(
+        (kept.code, kept.stderr.as_str()),
+        (0, "The volume 'data' already exists.\n")
+    );
+    let ran = create("2GiB --keep-existing");
     assert_eq!(ran.code, 4);
     assert_eq!(
         ran.stderr,
-        "error: cannot create volume 'data': its size is 1073741824 bytes, not 2147483648\n"
+        "The volume 'data' already exists.\nerror: cannot create volume 'data': its size is 1073741824 bytes, not 2147483648\n"
     );
     assert_eq!(ran.stdout, "");
 }
@@ -58,13 +63,13 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     let text = volume("clone data@nightly copy").ok();
     assert!(text.contains("Size:         8 GiB\n"), "{text}");
     assert!(text.contains("Clone of:     data@nightly, 25 % flattened\n"), "{text}");
-    volume("clone data@nightly copy").ok();
+    volume("clone data@nightly copy --keep-existing").ok();
     let list = volume("list").ok();
     assert!(
         list.contains("CLONE OF") && list.contains("data@nightly, 25 % flattened"),
         "{list}"
     );
-    let ran = volume("clone data@nightly copy --wait --timeout 700ms");
+    let ran = volume("clone data@nightly copy --keep-existing --wait --timeout 700ms");
     assert_eq!(ran.code, 5);
     assert!(
         ran.stderr
@@ -75,7 +80,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     if let Some(origin) = &mut fake.state().volumes.get_mut("copy").unwrap().origin {
         origin.whole = true;
     }
-    let json = volume("clone data@nightly copy --wait -o json").ok();
+    let json = volume("clone data@nightly copy --keep-existing --wait -o json").ok();
     let shown: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(shown["origin"]["whole"], true);
     assert!(
@@ -110,7 +115,7 @@ fn create_that_is_not_ready_in_time_says_what_is_missing() {
     (unmade.created, unmade.node) = (false, "c".to_owned());
     drop(state);
     let ran = run(&format!(
-        "--engine {} --timeout 700ms volume create data --size 1GiB",
+        "--engine {} --timeout 700ms volume create data --size 1GiB --keep-existing",
         fake.address
     ));
     assert_eq!(ran.code, 5);

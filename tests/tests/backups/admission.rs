@@ -173,7 +173,10 @@ fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
         )?;
         ensure!(snapshots()?[1].is_null());
         let preview: String = format!("volume revert data --to {of_backup} --preview");
-        typed(cluster, &preview).and_then(|_| typed(cluster, &preview))?;
+        typed(cluster, &preview)?;
+        refused(cairn(cluster, &preview), 4, &["already exists"])?;
+        let preview: String = format!("{preview} --keep-existing");
+        typed(cluster, &preview)?;
         typed(cluster, "volume attach data-preview --client writer")?;
         refused(cairn(cluster, &preview), 4, &["other content"])?;
         refused(

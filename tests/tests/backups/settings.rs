@@ -68,8 +68,9 @@ fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it()
             wanted.as_object().is_some_and(|all| all.values().all(is_set)),
             "{wanted}"
         );
-        typed(cluster, &create)?;
-        refused(cairn(cluster, &create.replace("30d", "7d")), 4, &["bin '7d'"])?;
+        let again: String = format!("{create} --keep-existing");
+        typed(cluster, &again)?;
+        refused(cairn(cluster, &again.replace("30d", "7d")), 4, &["bin '7d'"])?;
 
         typed(cluster, "volume sleep v --to vault")?;
         typed(cluster, "volume wake v")?;
@@ -86,7 +87,7 @@ fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it()
         json(cluster, &format!("restore vault/v@one other-restored {flags}"))?;
         typed(cluster, &format!("volume clone v other-cloned {flags}"))?;
         typed(cluster, &format!("volume set v {flags}"))?;
-        typed(cluster, "volume clone v cloned")?;
+        typed(cluster, "volume clone v cloned --keep-existing")?;
         for field in ["tenant", "team", "sleep_target"] {
             wanted[field] = Value::Null;
         }

@@ -208,9 +208,9 @@ fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
         for words in ["volume sleep twin --to vault", "volume wake twin"].repeat(2) {
             wait::until(words, TIMEOUT, || typed(cluster, words))?;
         }
-        typed(cluster, "volume clone v twin --wait")?;
+        typed(cluster, "volume clone v twin --wait --keep-existing")?;
         for words in ["volume clone other twin", "volume create twin --size 1MiB --replicas 1"] {
-            refused(cairn(cluster, words), 4, &["exists and differs"])?;
+            refused(cairn(cluster, words).arg("--keep-existing"), 4, &["exists and differs"])?;
         }
         ensure!(read(cluster, "twin")? == data);
         Ok(())

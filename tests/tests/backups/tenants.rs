@@ -48,7 +48,10 @@ fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()
         }
         ensure!(made.len() == 10, "{made:?} were created");
         let own: String = format!("v{}", made[0]);
-        typed(cluster, &format!("volume create {own} --size 1MiB --tenant shop"))?;
+        typed(
+            cluster,
+            &format!("volume create {own} --size 1MiB --tenant shop --keep-existing"),
+        )?;
         for (words, resource) in [
             ("resize OWN --size 3MiB", "capacity/default"),
             ("clone OWN copy", "volumes"),
@@ -84,7 +87,7 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
         )?;
         typed(cluster, "snapshot create v --name a")?;
         write(cluster, 0, "v", 0, &data)?;
-        typed(cluster, "snapshot create v --name a")?;
+        typed(cluster, "snapshot create v --name a --keep-existing")?;
         refused(
             cairn(cluster, "snapshot create v --name b"),
             1,
@@ -100,7 +103,7 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
             "snapshot delete v a",
             "snapshot create v --name b",
             "snapshot create v --name c",
-            "backup delete vault/v@a",
+            "backup delete vault/v@a --force",
             "backup create v --to vault --name b",
         ] {
             typed(cluster, words)?;

@@ -236,7 +236,7 @@ fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
             for words in [
                 "cluster salvage --yes",
                 "volume salvage v --yes",
-                "snapshot create v --name s",
+                "snapshot create v --name s --keep-existing",
             ] {
                 wait::until(words, patience, || cluster.cairn_to(&[0]).args(words.split(' ')).ok())?;
             }

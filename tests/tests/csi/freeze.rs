@@ -132,7 +132,7 @@ fn snapshots_with_kills(cluster: &mut Cluster, node: &mut Node, wanted: u64) -> 
         );
         taken += 1;
         let (name, began): (String, Instant) = (format!("s{taken}"), Instant::now());
-        let args: [&str; 5] = ["snapshot", "create", "data", "--name", &name];
+        let args: [&str; 6] = ["snapshot", "create", "data", "--name", &name, "--keep-existing"];
         if taken % 4 == 0 {
             let create: Tool = cluster.cairn().args(args);
             thread::scope(|scope| {
@@ -164,7 +164,7 @@ fn frozen_snapshots_need_no_journal_replay_whatever_is_killed() -> Result<()> {
     with_pod("ext4", 32 << 20, |cluster, pod| {
         cluster.json(&["snapshot", "create", "data", "--name", "plain", "--no-freeze"])?;
         ensure!(!is_frozen(cluster, "plain")? && needs_replay(cluster, "plain")?);
-        cluster.json(&["snapshot", "create", "data", "--name", "plain"])?;
+        cluster.json(&["snapshot", "create", "data", "--name", "plain", "--keep-existing"])?;
         ensure!(!is_frozen(cluster, "plain")?, "a repeated request has marked it");
         let (path, stop): (PathBuf, AtomicBool) = (pod.path(), AtomicBool::new(false));
         thread::scope(|scope| {

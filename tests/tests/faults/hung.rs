@@ -124,8 +124,8 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         })?;
         for words in [
             // A node that misses a probe is given a replica on trust, unless it is the near one.
-            "volume create three --size 4MiB --near a",
-            "snapshot create one --name s --timeout 8s",
+            "volume create three --size 4MiB --near a --keep-existing",
+            "snapshot create one --name s --timeout 8s --keep-existing",
         ] {
             wait::until("the disk is named", TIMEOUT, || {
                 let said: String = cluster.run(&Vec::from_iter(words.split(' ')))?.text();

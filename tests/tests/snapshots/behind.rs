@@ -26,8 +26,8 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
     writer.disconnect()?;
     cluster.engines[0].terminate(TIMEOUT)?;
     for line in [
-        "snapshot create old --name new",
-        "volume create new --size 16MiB --replicas 1",
+        "snapshot create old --name new --keep-existing",
+        "volume create new --size 16MiB --replicas 1 --keep-existing",
     ] {
         wait::until(line, TIMEOUT, || cluster.cairn_to(&[1, 2]).args(line.split(' ')).ok())?;
     }

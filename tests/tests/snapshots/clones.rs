@@ -130,7 +130,7 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
             made["size_bytes"] == 96 * MIB && made["replicas"][2]["created"] == true,
             "{made}"
         );
-        cluster.json(&larger)?;
+        cluster.json(&[&larger[..], &["--keep-existing"]].concat())?;
         refusals(cluster)?;
         for (volume, seed) in [("copy", 100), ("larger", 100), ("data", 500)] {
             check_pieces(cluster, &[0, 1, 2], volume, seed)?;
@@ -187,15 +187,15 @@ fn refusals(cluster: &Cluster) -> Result<()> {
         &["data@kept", "x", "--size", "32MiB"],
         "a clone of 'data@kept' has at least its size, 64 MiB",
     )?;
-    clone(&["data", "larger"], "exists and differs")?;
-    clone(&["data@kept", "copy"], "it is a clone of 'data'")?;
+    clone(&["data", "larger", "--keep-existing"], "exists and differs")?;
+    clone(&["data@kept", "copy", "--keep-existing"], "it is a clone of 'data'")?;
     clone(
         &["data", "x", "--key-name", "main"],
         "key_name is for a clone of an encrypted volume",
     )?;
     is_refused(
         cluster,
-        &["volume", "create", "copy", "--size", "64MiB"],
+        &["volume", "create", "copy", "--size", "64MiB", "--keep-existing"],
         "it is a clone of 'data'",
     )
 }
