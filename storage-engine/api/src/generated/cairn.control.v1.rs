@@ -770,6 +770,13 @@ pub struct CreateVolumeRequest {
     /// Clones a standby, or a copy's partial snapshot, although it may hold half a round.
     #[prost(bool, tag = "99")]
     pub force: bool,
+    /// A UUID that tells a retry from another request for the same name. Empty to accept an existing volume that matches.
+    #[prost(string, tag = "110")]
+    pub request_id: ::prost::alloc::string::String,
+    /// `source_snapshot` is a target of PlanRevert with `is_point`. It is kept as by KeepPoint, once the clone is admitted.
+    /// Engines before version 14 of the rules ignore this field, and fail with NOT_FOUND.
+    #[prost(bool, tag = "111")]
+    pub keep_source: bool,
 }
 /// Setting values, keyed by the names in the manual's volume settings reference. A label's key is "label:KEY".
 #[derive(serde::Serialize)]
@@ -2049,6 +2056,9 @@ pub struct CreateSnapshotRequest {
     pub freeze: i32,
     #[prost(enumeration = "Actor", tag = "4")]
     pub actor: i32,
+    /// A UUID that tells a retry from another request for the same name. Empty to accept an existing snapshot that matches.
+    #[prost(string, tag = "10")]
+    pub request_id: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2063,6 +2073,9 @@ pub struct CreateSnapshotsTogetherRequest {
     pub freeze: i32,
     #[prost(enumeration = "Actor", tag = "10")]
     pub actor: i32,
+    /// A UUID that tells a retry from another request for the same name. Empty to accept an existing group that matches.
+    #[prost(string, tag = "11")]
+    pub request_id: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4099,7 +4112,7 @@ pub mod control_client {
             call(&mut self.0, request.into_request())
         }
         /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
-        /// serve I/O, then returns its current state. Idempotent by name.
+        /// serve I/O, then returns its current state. Idempotent by `request_id`.
         ///
         /// Fails with ALREADY_EXISTS if a different volume has the name, FAILED_PRECONDITION if the replicas cannot be placed
         /// or would exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota would be exceeded. Cloning a standby fails
@@ -4412,7 +4425,7 @@ pub mod control_client {
             call(&mut self.0, request.into_request())
         }
         /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
-        /// returned snapshot may still be CREATING. Idempotent by name.
+        /// returned snapshot may still be CREATING. Idempotent by `request_id`.
         ///
         /// Fails with FAILED_PRECONDITION if the volume is archived or being restored, RESOURCE_EXHAUSTED if a quota would be
         /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
@@ -4429,8 +4442,8 @@ pub mod control_client {
             call(&mut self.0, request.into_request())
         }
         /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
-        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
-        /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
+        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by
+        /// `request_id`. Fails with RESOURCE_EXHAUSTED if a quota would be exceeded.
         pub fn create_snapshots_together(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotsTogetherRequest>,
@@ -4590,8 +4603,9 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
-        /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
-        /// is gone, and UNAVAILABLE if the conversion has not finished yet.
+        /// Converts the named recovery point into a snapshot of the same name. Idempotent without a `request_id`, since that
+        /// name stands for one content. Fails with NOT_FOUND if the point is gone, and UNAVAILABLE if the conversion has not
+        /// finished yet.
         pub fn keep_point(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
@@ -5487,7 +5501,7 @@ pub mod control_server {
         where
             Self: Sized;
         /// Creates an empty volume, a clone, or a volume restored from a backup. Waits up to 20 seconds for the volume to
-        /// serve I/O, then returns its current state. Idempotent by name.
+        /// serve I/O, then returns its current state. Idempotent by `request_id`.
         ///
         /// Fails with ALREADY_EXISTS if a different volume has the name, FAILED_PRECONDITION if the replicas cannot be placed
         /// or would exceed the overcommit limit, and RESOURCE_EXHAUSTED if a quota would be exceeded. Cloning a standby fails
@@ -5657,7 +5671,7 @@ pub mod control_server {
             request: Request<super::GetKeyStatusRequest>,
         ) -> Result<Response<super::KeyStatus>, Status>;
         /// Creates a snapshot that contains every write acknowledged before the request. Waits up to 10 seconds, so the
-        /// returned snapshot may still be CREATING. Idempotent by name.
+        /// returned snapshot may still be CREATING. Idempotent by `request_id`.
         ///
         /// Fails with FAILED_PRECONDITION if the volume is archived or being restored, RESOURCE_EXHAUSTED if a quota would be
         /// exceeded, and UNAVAILABLE if the volume is a standby to which a sync cycle is being applied. See also `Freeze`.
@@ -5666,8 +5680,8 @@ pub mod control_server {
             request: Request<super::CreateSnapshotRequest>,
         ) -> Result<Response<super::Snapshot>, Status>;
         /// Creates a crash-consistent group snapshot of several volumes, all or none. If the snapshots contain a write, they
-        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by name. Fails
-        /// with RESOURCE_EXHAUSTED if a quota would be exceeded.
+        /// contain every write acknowledged before that write began. Writes are quiesced briefly. Idempotent by
+        /// `request_id`. Fails with RESOURCE_EXHAUSTED if a quota would be exceeded.
         async fn create_snapshots_together(
             &self,
             request: Request<super::CreateSnapshotsTogetherRequest>,
@@ -5730,8 +5744,9 @@ pub mod control_server {
             &self,
             request: Request<super::CreatePointRequest>,
         ) -> Result<Response<super::CreatePointReply>, Status>;
-        /// Converts the named recovery point into a snapshot of the same name. Idempotent. Fails with NOT_FOUND if the point
-        /// is gone, and UNAVAILABLE if the conversion has not finished yet.
+        /// Converts the named recovery point into a snapshot of the same name. Idempotent without a `request_id`, since that
+        /// name stands for one content. Fails with NOT_FOUND if the point is gone, and UNAVAILABLE if the conversion has not
+        /// finished yet.
         async fn keep_point(
             &self,
             request: Request<super::CreateSnapshotRequest>,

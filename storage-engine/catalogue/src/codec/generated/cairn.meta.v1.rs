@@ -7,6 +7,10 @@ pub struct Command {
     /// Names the proposal, so that whoever made it hears the verdict. It has no influence on the state.
     #[prost(uint64, tag = "1")]
     pub request: u64,
+    /// The client's request, for a command that creates a volume or snapshots. Version 14 of the rules. An engine that
+    /// ignores it makes the same changes, and only stores no id.
+    #[prost(bytes = "vec", optional, tag = "110")]
+    pub client_request: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     #[prost(
         oneof = "command::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 47, 80, 81, 82, 90, 91, 92, 93, 94, 95, 96, 101"
@@ -776,6 +780,9 @@ pub struct Volume {
     pub sharing: ::core::option::Option<Sharing>,
     #[prost(message, optional, tag = "92")]
     pub binned: ::core::option::Option<Binned>,
+    /// that created it; version 14 of the rules
+    #[prost(bytes = "vec", optional, tag = "110")]
+    pub client_request: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Sharing {
@@ -942,6 +949,9 @@ pub struct VolumeSnapshot {
     pub is_kept: bool,
     #[prost(uint64, tag = "15")]
     pub reverted_epoch: u64,
+    /// that created it; version 14 of the rules
+    #[prost(bytes = "vec", optional, tag = "110")]
+    pub client_request: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// The cluster's own record.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1328,7 +1338,7 @@ pub struct Meters {
     #[prost(btree_map = "uint64, message", tag = "2")]
     pub volumes: ::prost::alloc::collections::BTreeMap<u64, Meter>,
 }
-/// What a volume has used in a month, for one tenant and in one pool.
+/// What a volume has used in a month, for one tenant, in one pool and with one set of labels.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageRow {
     #[prost(btree_map = "string, string", tag = "1")]
@@ -1354,7 +1364,7 @@ pub struct UsageRow {
 pub struct Month {
     #[prost(uint64, tag = "1")]
     pub metered_s: u64,
-    /// by TENANT/POOL/VOLUME
+    /// by TENANT/POOL/VOLUME, and /NUMBER for further sets of labels
     #[prost(btree_map = "string, message", tag = "2")]
     pub rows: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1428,6 +1438,9 @@ pub struct Sample {
     pub is_last: bool,
     #[prost(btree_map = "uint64, message", tag = "7")]
     pub readings: ::prost::alloc::collections::BTreeMap<u64, Reading>,
+    /// a volume has a row for each set of labels; version 14 of the rules
+    #[prost(bool, tag = "8")]
+    pub by_labels: bool,
 }
 /// Replaces what is known of a range of volumes' backups.
 #[derive(Clone, PartialEq, ::prost::Message)]
