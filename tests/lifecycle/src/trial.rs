@@ -110,7 +110,7 @@ impl Trial {
             Outcome::Done => after(&before, &step),
             Outcome::Unknown(_) if !matches!(step.operation, Operation::Write | Operation::Trim) => BTreeSet::new(),
             Outcome::Refused(_) | Outcome::Unknown(_) => {
-                before.iter().flat_map(|model| model.after_connecting(&step)).collect()
+                before.iter().flat_map(|model| model.after_contact(&step)).collect()
             }
         };
         match (&outcome, next.is_empty()) {

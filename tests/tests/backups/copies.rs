@@ -247,8 +247,9 @@ fn a_fenced_primary_is_exported_from_its_disk_with_the_writes_after_its_last_rou
         east.load(10)?.stop();
         let unsent: Vec<u8> = read(east.cluster, "data")?;
         west.ok("promote s3/shop --force --yes")?;
-        // Any command fences a former primary. This one then fails, and leaves its content alone.
-        ensure!(east.ok("delete s3/shop").is_err());
+        // This command fences a former primary, then fails at the bucket, and leaves its content alone.
+        east.gate.rules().refuses_writes = true;
+        ensure!(east.ok("delete s3/shop --force").is_err());
         ensure!(east.cluster.volume("data")?["attached_to"] == "standby.cairn.storage");
         let ran: Ran = export(&mut east, "data")?;
         ensure!(

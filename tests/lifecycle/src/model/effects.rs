@@ -92,24 +92,13 @@ impl Model {
         }
     }
 
-    fn wake_for_client(&mut self, step: &Step) {
+    pub(super) fn wake_for_client(&mut self, step: &Step) {
         if let Some(volume) = self.at_mut(step.site).volumes.get_mut(step.volume)
             && volume.content == Content::Asleep
             && matches!(step.operation, Write | Trim | Attach | Export)
         {
             volume.content = Content::Waking;
         }
-    }
-}
-
-impl Model {
-    /// What may hold once the NBD client of a write or a trim has connected, whatever becomes of its request.
-    pub(crate) fn after_connecting(&self, step: &Step) -> [Self; 2] {
-        let mut next: Self = self.clone();
-        if matches!(step.operation, Write | Trim) {
-            next.wake_for_client(step);
-        }
-        [self.clone(), next]
     }
 }
 

@@ -192,4 +192,17 @@ impl Model {
     pub(crate) fn is_changed_by(&self, step: &Step) -> bool {
         self.after(step).iter().any(|next| next != self)
     }
+
+    /// What may hold once a step has made contact, before anything is admitted. A client's connection wakes its volume. A copy's worker
+    /// first reads its role, and must fence a former primary whether or not it can then do its work.
+    pub(crate) fn after_contact(&self, step: &Step) -> [Self; 2] {
+        let mut next: Self = self.clone();
+        match step.operation {
+            Operation::Write | Operation::Trim => next.wake_for_client(step),
+            Operation::CopyDelete => {}
+            operation if operation.is_of_copy() => next.match_fences_to_role(step),
+            _ => {}
+        }
+        [self.clone(), next]
+    }
 }

@@ -89,7 +89,6 @@ impl Replicator<'_> {
             self.enrol(settings, Some(settings))?;
             return self.finish_removal(&role).map(drop);
         }
-        self.guard()?;
         self.dismiss_leavers(&role)?;
         self.enrol(settings, Some(&role.settings))?;
         let joining: BTreeSet<String> = &settings.volumes - &role.settings.volumes;
@@ -97,7 +96,8 @@ impl Replicator<'_> {
             settings: settings.clone(),
             ..role.clone()
         };
-        self.shorten_leases(settings, &role.settings, asked_s)
+        self.guard()
+            .and_then(|_| self.shorten_leases(settings, &role.settings, asked_s))
             .and_then(|()| self.journal.advance(next))
             .inspect_err(|_| drop(self.take_enrolment_back(role.epoch, &joining)))?;
         self.finish_removal(&self.journal.role()?).map(drop)
@@ -282,6 +282,10 @@ impl Replicator<'_> {
     pub fn delete(self, force: bool) -> Result<BTreeSet<String>> {
         let role: Role = match self.journal.last_role()? {
             Some(role) if role.phase == Phase::Deleted => return self.finish_deletion(&role),
+            // Before the fences are matched, so that this refusal changes nothing.
+            Some(role) if !force && role.phase_of(self.site.id()) != Some(Phase::Primary) => {
+                return Err(self.not_primary(&role));
+            }
             _ => self.guard()?,
         };
         if !force && role.phase_of(self.site.id()) != Some(Phase::Primary) {
