@@ -7,6 +7,7 @@ mod bin;
 mod clones;
 mod exports;
 mod kept;
+mod names;
 mod revert;
 mod stale;
 mod together;

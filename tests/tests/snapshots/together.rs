@@ -130,6 +130,7 @@ fn a_write_is_never_shown_without_one_that_was_acknowledged_before_it() -> Resul
         let again = cluster
             .cairn()
             .args(create(&volumes, "s3"))
+            .arg("--keep-existing")
             .args(["-o", "json"])
             .ok()?
             .json()?;

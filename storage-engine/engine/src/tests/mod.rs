@@ -6,6 +6,7 @@ mod disks;
 mod encryption;
 mod links;
 mod replacement;
+mod requests;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
