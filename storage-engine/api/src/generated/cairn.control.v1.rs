@@ -2056,8 +2056,8 @@ pub struct CreateSnapshotRequest {
     pub freeze: i32,
     #[prost(enumeration = "Actor", tag = "4")]
     pub actor: i32,
-    /// A UUID that tells a retry from another request for the same name. Empty to accept an existing snapshot that matches.
-    #[prost(string, tag = "10")]
+    /// A UUID that tells a retry from another request for the same name. Empty to accept an existing snapshot.
+    #[prost(string, tag = "110")]
     pub request_id: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
