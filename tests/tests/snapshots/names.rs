@@ -1,8 +1,9 @@
 //! A command that succeeds has created what it names, and one that is refused has changed nothing.
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, stalls, wait, with_fresh};
+use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
 use crate::typing::{TIMEOUT, fill, holds, refused, typed};

@@ -150,7 +150,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
         (&["chain-a", "chain-a"], "x", 2, "name 1 to 64 volumes, each once"),
         (&volumes[..1], "s3", 4, "belongs to a group snapshot"),
     ] {
-        let ran = cluster.cairn().args(create(of, name)).run()?;
+        let ran = cluster.cairn().args(create(of, name)).arg("--keep-existing").run()?;
         ensure!(ran.code == Some(code) && ran.stderr.contains(words), "{ran:?}");
     }
     // A part is a snapshot like any other.

@@ -128,6 +128,14 @@ fn exercise(command: Release, engines: Release) -> Result<()> {
             json(cluster, line)?;
         }
         CHANGES.iter().try_for_each(|line| cairn(cluster, line).map(drop))?;
+        // The earlier command retries by name, and the earlier engines know no request id.
+        let again: Option<i32> = cluster
+            .run(&["snapshot", "create", "shop-data", "--name", "first"])?
+            .code;
+        ensure!(
+            again == Some(if matches!(command, Release::Old) { 0 } else { 4 }),
+            "{again:?}"
+        );
         await_healthy(cluster)?;
         wait::until("the status reports no problem", TIMEOUT, || cairn(cluster, "status"))?;
 
