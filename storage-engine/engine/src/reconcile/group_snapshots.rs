@@ -96,7 +96,6 @@ async fn attempt(
         token,
     };
     let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
-    let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
     match exempt::execute(engine, &command, request.actor()).await {
         Ok(Outcome::Snapshot(_)) => {}
         Ok(_) => return Err(Status::internal("snapshots were created without numbers").into()),
@@ -120,7 +119,7 @@ async fn attempt(
     };
     if let Err(why) = done {
         let command = SnapshotCommand::AbortTogether { token, groups };
-        if let Err(error) = engine.meta.execute(&command).await {
+        if let Err(error) = engine.meta.execute(&Command::Snapshot(command)).await {
             // Whoever leads the meta group then does it.
             tracing::warn!(name = request.name, %error, "an attempt at a group snapshot is not abandoned yet");
         }
