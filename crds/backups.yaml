@@ -41,7 +41,7 @@ spec:
               description: A backup.
               properties:
                 claim:
-                  description: The PVC that was backed up, while it exists.
+                  description: The PVC that was backed up.
                   nullable: true
                   type: string
                 created:

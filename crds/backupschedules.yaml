@@ -141,7 +141,7 @@ spec:
                   type: string
                 together:
                   default: false
-                  description: Back up the selected PVCs, at most 64, as a crash-consistent group. A database with its log on another volume needs this.
+                  description: Back up all selected PVCs, at most 64, as one crash-consistent group. Otherwise the PVCs of each pod are a group.
                   type: boolean
                 verify:
                   default:

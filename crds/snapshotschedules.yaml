@@ -48,7 +48,7 @@ spec:
               properties:
                 claims:
                   default: {}
-                  description: A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected.
+                  description: "A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected. Those of one\npod are taken at one instant."
                   properties:
                     matchExpressions:
                       items:

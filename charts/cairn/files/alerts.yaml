@@ -31,7 +31,7 @@ groups:
         expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_one_copy == 1"
         for: "0m"
         labels: {"severity":"critical"}
-        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook OneCopy` says what to do.","summary":"A volume with two replicas goes on with one: losing that disk would lose acknowledged writes."}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook OneCopy` says what to do.","summary":"A volume is down to one full copy: losing that disk would lose acknowledged writes."}
       - alert: "CairnDiskFailed"
         expr: "cairn_disk_up == 0"
         for: "5m"
@@ -147,6 +147,11 @@ groups:
         for: "5m"
         labels: {"severity":"critical"}
         annotations: {"description":"{{ $value }} volumes. `cairn runbook VolumesAtRisk` says what to do.","summary":"Cordoned or leaving nodes hold a quorum of a volume's replicas, and the replicas are not being moved away."}
+      - alert: "CairnEvacuationTooSlow"
+        expr: "max by (node) (cairn_node_evacuation_too_slow) > 0"
+        for: "3m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.node }}. `cairn runbook EvacuationTooSlow` says what to do.","summary":"A node's replicas take longer to move than its provider waits for a drain by default."}
       - alert: "CairnGuardNotRunning"
         expr: "max by (node) (cairn_node_unguarded) > 0"
         for: "5m"

@@ -38,6 +38,10 @@ spec:
             spec:
               description: Where backups are kept.
               properties:
+                allowLocalSleep:
+                  description: Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has their only data.
+                  nullable: true
+                  type: boolean
                 directory:
                   description: "A directory to use instead of a bucket: /backups or a subdirectory of it. The Helm value backups.volume is mounted there."
                   nullable: true
@@ -131,6 +135,27 @@ spec:
                   maximum: 255.0
                   minimum: 0.0
                   type: integer
+                orphaned:
+                  description: This cluster's scheduled backups whose namespace was deleted, for up to 200 volumes. No schedule shows or expires them, even if the namespace was created again.
+                  items:
+                    description: The backups of one volume.
+                    properties:
+                      backups:
+                        description: The number of its backups.
+                        format: int64
+                        type: integer
+                      claim:
+                        description: NAMESPACE/NAME of the PVC that it had.
+                        type: string
+                      volume:
+                        description: Its name in `cairn backup`.
+                        type: string
+                    required:
+                      - backups
+                      - claim
+                      - volume
+                    type: object
+                  type: array
                 unaccountedBytes:
                   default: 0
                   description: The bytes that the last garbage collection kept because such backups may need them.

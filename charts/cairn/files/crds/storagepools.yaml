@@ -57,6 +57,9 @@ spec:
                   description: Allocate a file in a directory of each selected node as its disk, instead of claiming devices.
                   nullable: true
                   properties:
+                    allowRootFilesystem:
+                      description: Allow a path outside /var/lib/cairn-pools to be on a node's root filesystem. By default, the node waits until another one is mounted there.
+                      type: boolean
                     path:
                       description: A directory that exists on the nodes. The default is /var/lib/cairn-pools/POOL, which is created.
                       maxLength: 256
@@ -97,7 +100,7 @@ spec:
                   description: The device selector. A device must match every field that is set. An empty selector matches all empty devices.
                   properties:
                     devices:
-                      description: Device paths under /dev. Paths in /dev/disk/by-id are stable across reboots; /dev/sdb may not be.
+                      description: Device paths under /dev. A path outside /dev/disk/by-id, such as /dev/sdb, stands for the first device that it claims on each node.
                       items:
                         maxLength: 256
                         type: string
@@ -152,6 +155,30 @@ spec:
               description: The observed state.
               nullable: true
               properties:
+                bindings:
+                  description: The device that each listed path outside /dev/disk/by-id stands for, up to 4,000.
+                  items:
+                    description: A listed path that has claimed a device, and claims no other.
+                    properties:
+                      device:
+                        description: The device's path in /dev/disk/by-id. It is empty if there is none.
+                        type: string
+                      name:
+                        description: The path in `selector.devices`.
+                        type: string
+                      node:
+                        description: The node's name.
+                        type: string
+                      nodeId:
+                        description: The node's id in the storage cluster. Another machine of that name starts afresh.
+                        type: string
+                    required:
+                      - device
+                      - name
+                      - node
+                      - nodeId
+                    type: object
+                  type: array
                 capacity:
                   default: ""
                   description: Usable capacity of all its disks, before replication.

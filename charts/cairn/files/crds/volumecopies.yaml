@@ -39,7 +39,7 @@ spec:
           description: Replicates PVCs through a backup target to the cluster that has a VolumeCopy of the same namespace and name.
           properties:
             spec:
-              description: The PVCs and times count on the primary, and pool and replicas on the standby.
+              description: The PVCs and times count on the primary, and pool, replicas and keyName on the standby.
               properties:
                 claims:
                   default: {}
@@ -81,6 +81,10 @@ spec:
                   description: The time between two rounds, from 1s to 24h. The default is 1m.
                   nullable: true
                   pattern: ^[0-9]{1,5}[smh]$
+                  type: string
+                keyName:
+                  description: The master key of those that are encrypted. The default is the key with the same name as on the primary.
+                  nullable: true
                   type: string
                 pool:
                   description: The pool for new standby volumes.

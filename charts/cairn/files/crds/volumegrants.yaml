@@ -25,6 +25,10 @@ spec:
             spec:
               description: Who may read what.
               properties:
+                allowRecreated:
+                  default: false
+                  description: Also grants namespaces that are created again under those names, by whomever. It has no effect with uids.
+                  type: boolean
                 claims:
                   description: Only the PVCs of these names, with their snapshots and backups. All, unless set.
                   items:
@@ -34,7 +38,7 @@ spec:
                   nullable: true
                   type: array
                 to:
-                  description: The namespaces that may, by their exact names.
+                  description: The namespaces that may, by their exact names. A name means the first namespace that has it, not one that is created again.
                   items:
                     maxLength: 63
                     pattern: ^[a-z0-9][-a-z0-9]*$
@@ -43,7 +47,7 @@ spec:
                   minItems: 1
                   type: array
                 uids:
-                  description: Only those of them that have one of these UIDs, so that a namespace which is created again has no access. Any UID, unless set.
+                  description: The UIDs that those namespaces may have, instead of the first ones.
                   items:
                     maxLength: 63
                     type: string
@@ -54,9 +58,22 @@ spec:
               required:
                 - to
               type: object
+            status:
+              description: The observed state.
+              nullable: true
+              properties:
+                uids:
+                  additionalProperties:
+                    type: string
+                  default: {}
+                  description: For each name in spec.to, the UID of the first namespace that has had it.
+                  type: object
+              type: object
           required:
             - spec
           title: VolumeGrant
           type: object
       served: true
       storage: true
+      subresources:
+        status: {}
