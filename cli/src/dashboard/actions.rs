@@ -106,7 +106,7 @@ static ALL: [Action; 15] = [
                 ..setting::<Replicas>(
                     "replicas",
                     "Replicas",
-                    "1, 2, 3 or 5; two also need a third node for a witness, which only votes",
+                    "1, 2, 3 or 5; two also need a third node as a witness, which has a vote but no copy",
                 )
             },
             POOL,

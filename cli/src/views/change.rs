@@ -125,7 +125,7 @@ impl ChangeView {
         let mut words: Vec<String> = fields.into_iter().flat_map(field).collect();
         // A request names a setting twice, once for engines of earlier releases.
         let mut seen: BTreeSet<String> = BTreeSet::new();
-        words.retain(|word| !word.contains('=') || seen.insert(word.clone()));
+        words.retain(|word| seen.insert(word.trim_end_matches("=true").to_owned()) || !word.contains('='));
         if let Some((first, claim)) = words.first_mut().zip(self.claim.as_ref()) {
             first.clone_from(claim);
         }
@@ -255,13 +255,13 @@ mod tests {
     #[test]
     fn nested_settings_are_listed_once_and_without_their_json() {
         let change: control::Change = control::Change {
-            asked: r#"{"name": "data", "labels": {}, "settings": {"named": {"iops": "300", "zones": "a,b"}}, "zones": ["a", "b"]}"#
+            asked: r#"{"name": "data", "encrypted": true, "labels": {}, "settings": {"named": {"encrypted": "true", "iops": "300", "zones": "a,b"}}, "zones": ["a", "b"]}"#
                 .to_owned(),
             ..control::Change::default()
         };
         assert_eq!(
             ChangeView::new(change, &|_| None).details(),
-            "data, iops=300, zones=a,b"
+            "data, encrypted, iops=300, zones=a,b"
         );
     }
 }

@@ -50,7 +50,7 @@ impl Visitor {
         ]
         .iter()
         .try_for_each(|text| browser.sees(text))?;
-        stalls::ok(|| cluster.cairn().args(["volume", "delete", "copy"]))?;
+        stalls::ok(|| cluster.cairn().args(["volume", "delete", "copy", "--now"]))?;
         browser.click("Overview")?;
         browser.sees("1 volume has a failed backup: shop/search-index")?;
         self.see_protection(cluster)?;

@@ -3,7 +3,7 @@
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::parts::{badge, disk_state, fullness, latency, link, number, or_nothing};
+use super::parts::{badge, disk_state, fullness, latency, link, number, or_nothing, path};
 use super::{Page, Scene};
 use crate::views::{DiskView, NodeView, span};
 
@@ -94,7 +94,7 @@ fn disk(scene: &Scene<'_>, disk: &DiskView) -> Markup {
     let place: String = format!("{}:{}", disk.node, disk.path);
     html! {
         tr {
-            th scope="row" { (disk.path) small { (ByteSize(disk.size_bytes)) @if let Some(pool) = &disk.pool { ", pool " (pool) } } }
+            th scope="row" { (path(&disk.path)) small { (ByteSize(disk.size_bytes)) @if let Some(pool) = &disk.pool { ", pool " (pool) } } }
             td { (disk_state(disk)) }
             td .gauge {
                 (or_nothing(disk.used_percent().map(|percent| format!("{percent} %"))))

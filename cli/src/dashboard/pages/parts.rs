@@ -145,9 +145,14 @@ pub(super) fn disk_state(disk: &DiskView) -> Markup {
     html! { (badge(tone, word.trim_start_matches("ok, "))) @if !why.is_empty() { small { (why) } } }
 }
 
+/// A line may end at its slashes, so that it need not within a word.
+pub(super) fn path(text: &str) -> Markup {
+    html! { @for part in text.split_inclusive('/') { (part) wbr; } }
+}
+
 /// By its claim, where it has one.
 pub(super) fn volume_link(volume: &VolumeView) -> Markup {
-    html! { a href=(link("volume", &[("name", &volume.name)])) { @for part in volume.title().split_inclusive('/') { (part) wbr; } } }
+    html! { a href=(link("volume", &[("name", &volume.name)])) { (path(volume.title())) } }
 }
 
 /// A bar of parts, each with its tone. The text beside it has the figures.

@@ -9,7 +9,7 @@ use cairn_client::diagnosis::full_in_s;
 use maud::{Markup, html};
 
 use super::chart::{Chart, Unit};
-use super::parts::{NOTHING, bytes, figure, fullness, link, or_nothing, volume_link};
+use super::parts::{NOTHING, bytes, figure, fullness, link, or_nothing, path, volume_link};
 use super::{Page, Scene};
 use crate::health::look;
 use crate::views::{DiskView, VolumeView, count, size};
@@ -170,7 +170,7 @@ fn fullest(scene: &Scene<'_>) -> Markup {
                 @for disk in disks.into_iter().take(LISTED) {
                     @let room = Room::of(scene, [disk]);
                     tr {
-                        th scope="row" { a href=(link("nodes", &[("name", &disk.node)])) { (disk.node) } small { (disk.path) } }
+                        th scope="row" { a href=(link("nodes", &[("name", &disk.node)])) { (disk.node) } small { (path(&disk.path)) } }
                         td .gauge { (room.percent()) @if let Some(forecast) = room.forecast() { span .quiet { ", " (forecast) } } (fullness(room.used, room.capacity)) }
                     }
                 }

@@ -52,7 +52,9 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
                 (traffic("Read IOPS", load.reads, load.read_bytes, load.read_seconds))
                 (traffic("Write IOPS", load.writes, load.write_bytes, load.write_seconds))
                 (figure("p99 latency", &or_nothing(load.p99_seconds.map(latency)), &html! {}))
-                (figure("QoS limits", volume.limits.words().as_deref().unwrap_or("none"), &html! {}))
+                @let limits = volume.limits.words().unwrap_or_else(|| "none".to_owned());
+                @let (first, second) = limits.split_once(", ").unwrap_or((&limits, ""));
+                (figure("QoS limits", first, &html! { small { (second) } }))
             }
             (charts(scene, volume))
         }
