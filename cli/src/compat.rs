@@ -16,6 +16,15 @@ pub(crate) fn knows_flag(help: &str, flag: &str) -> bool {
     help.contains(flag)
 }
 
+/// Refuses to delete a volume or snapshot that only has the name of the one that is meant. An engine of 0.1.0 ignores the request's ID.
+pub(crate) fn check_id(name: &str, id: u64, asked_id: u64) -> Result<(), CliError> {
+    if id == asked_id {
+        return Ok(());
+    }
+    let what: String = format!("'{name}' has the ID {id}, not {asked_id}, so it is another one");
+    Err(CliError::new(Kind::Conflict, what, ""))
+}
+
 /// Refuses to remove a silent node without which a volume has no quorum.
 pub(crate) async fn check_removal(context: &Context, node: &str, doing: &str) -> Result<(), CliError> {
     let cluster: ClusterStatus = context.cluster().await?;

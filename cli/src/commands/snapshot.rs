@@ -167,6 +167,9 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
 /// `cairn snapshot delete`.
 pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Result<(), CliError> {
     let (volume, name) = args.snapshot.named()?;
+    if let Some(id) = args.id {
+        crate::compat::check_id(name, get(context, volume, name).await?.snapshot_id, id)?;
+    }
     let request = control::DeleteSnapshotRequest {
         check_loss: true,
         now: args.now,

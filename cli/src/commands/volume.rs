@@ -284,10 +284,12 @@ pub(crate) async fn show(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume delete`.
 pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     let name = &args.name;
-    let mut of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
-        Vec::new()
-    } else {
-        kept_for_backups(context, name).await
+    if let Some(id) = args.id {
+        crate::compat::check_id(name, context.volume(name).await?.volume_id, id)?;
+    }
+    let mut of_backups: Vec<String> = match args.snapshots || args.keep_snapshots {
+        true => Vec::new(),
+        false => kept_for_backups(context, name).await,
     };
     // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
     let has_round: bool = of_backups.iter().any(|own| cairn_backup::replication::is_for_copy(own));
@@ -303,16 +305,12 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         keep_snapshots: args.keep_snapshots || !of_backups.is_empty(),
         volume_id: args.id.unwrap_or(0),
     };
-    let deleted = context
-        .engines
-        .call(&format!("cannot delete volume '{name}'"), async |client| {
-            match args.bin {
-                true => client.bin_volume(request.clone()).await,
-                false => client.delete_volume(request.clone()).await,
-            }
-        })
-        .await;
-    let until_unix_s: u64 = match deleted {
+    let ask = async |client: &mut Client| match args.bin {
+        true => client.bin_volume(request.clone()).await,
+        false => client.delete_volume(request.clone()).await,
+    };
+    let doing: String = format!("cannot delete volume '{name}'");
+    let until_unix_s: u64 = match context.engines.call(&doing, ask).await {
         Ok(reply) => {
             let reply: control::DeleteVolumeReply = reply.into_inner();
             if !reply.warning.is_empty() {

@@ -227,6 +227,11 @@ pub(super) fn snapshot(source: &Arc<Source>, fields: &Fields) -> Result<Subject,
 pub(super) fn snapshot_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
     let mut subject: Subject = snapshot(source, fields)?;
     subject.add_fate(source, fields.get("volume"), fields.get("snapshot"))?;
+    // The volume may be deleted.
+    if volume_of(source, fields).is_ok_and(|own| own.versions_snapshot.as_deref() == Some(fields.get("snapshot"))) {
+        let term: &str = "The volume's replicas differ. Without this snapshot, you can neither compare their versions nor return to one.";
+        subject.terms.push(term.to_owned());
+    }
     Ok(subject)
 }
 
@@ -246,13 +251,12 @@ pub(super) fn bin_entry(source: &Arc<Source>, fields: &Fields) -> Result<Subject
     Ok(Subject {
         name: entry.name(),
         id: entry.id.to_string(),
-        remarks: [format!(
+        // It keeps its ID if it is undeleted, used and deleted again.
+        terms: vec![format!(
             "It has the ID {} and a size of {bytes}, and was deleted at {deleted}.",
             entry.id
-        )]
-        .into_iter()
-        .chain(entry.claim.iter().filter(|_| entry.snapshot.is_none()).map(of_pvc))
-        .collect(),
+        )],
+        remarks: Vec::from_iter(entry.claim.iter().filter(|_| entry.snapshot.is_none()).map(of_pvc)),
         present: [("new", entry.snapshot.unwrap_or(entry.volume))].into(),
         ..Subject::default()
     })

@@ -200,6 +200,15 @@ fn resize_waits_until_the_leader_serves_the_size() {
 }
 
 #[test]
+fn a_namesake_is_not_deleted_by_an_engine_that_ignores_ids() {
+    let fake = member();
+    fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 1))].into();
+    let ran = run(&format!("--engine {} volume delete v --id 999", fake.address));
+    assert_eq!(ran.code, 4, "{ran:?}");
+    assert!(fake.state().volumes.contains_key("v"));
+}
+
+#[test]
 fn replicas_waits_until_they_are_there() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 1))].into();
