@@ -228,6 +228,12 @@ fn backups_that_nobody_reads_are_reported_and_the_next_backup_reads_them() -> Re
         label::set(cluster, "cold", &key_with(cluster, "cold", "confirmed")?, "1")?;
         shows(cluster, &["SleepUnwatched"])?;
         json(cluster, "collect vault")?;
-        shows(cluster, &[])
+        shows(cluster, &[])?;
+        typed(cluster, "volume wake cold")?;
+        wait::until("no backup is left to read", TIMEOUT, || {
+            json(cluster, "collect vault --keep-woken 0")?;
+            ensure!(key_with(cluster, "cold", "scrubbed").is_err());
+            Ok(())
+        })
     })
 }

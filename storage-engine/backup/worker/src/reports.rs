@@ -14,7 +14,6 @@ use cairn_client::reports::{BACKUP_DUE, ORIGIN_CONFIRMED, ORIGIN_DAMAGED};
 use crate::cluster::{Cluster, labelling};
 use crate::latest::{Labels, LastBackup};
 use crate::restore::{is_whole, origin_of};
-use crate::scrub;
 
 /// Each renewal is a command of the catalogue. Several may be missed before a backup counts as dead.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
@@ -75,9 +74,8 @@ impl Cluster {
         };
         let labels: Labels = volume.labels.clone().into_iter().collect();
         let is_last = |last: LastBackup<'_>| (last.name, last.created_unix_s) == (id.name.as_str(), id.created_unix_s);
-        let scrubbed: String = scrub::label(repository.key());
-        if is_intact && labels.contains_key(&scrubbed) {
-            self.write_report(&volume.name, &scrubbed, &now_unix_s().to_string());
+        if is_intact {
+            self.report_read(repository, &volume, id);
         }
         if !is_whole(&volume) && origin_of(&volume).is_some_and(|pin| pin.backup == *id) {
             self.report_origin(&volume, is_intact);

@@ -4,9 +4,11 @@
 //! backup reads the shares of the days that have passed, of that volume's backups. A label of the volume says how far either has come, so
 //! the work is not done twice, and `cairn status` can tell when nobody does it.
 
+use std::collections::BTreeSet;
+
 use cairn_api::control::Volume;
-use cairn_backup_core::format::RepositoryKey;
-use cairn_backup_core::{Error, Repository, Result};
+use cairn_backup_core::format::{BackupId, RepositoryKey};
+use cairn_backup_core::{Error, Filter, Repository, Result};
 use cairn_backup_store::now_unix_s;
 use cairn_client::reports::SCRUBBED;
 
@@ -64,6 +66,34 @@ impl Cluster {
         let key: String = label(repository.key());
         if volume.labels.contains_key(&key) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
             self.write_report(&volume.name, &key, "");
+        }
+    }
+
+    /// The same for all volumes, whoever has deleted their backups.
+    pub(crate) fn stop_expecting_needless_scrubs(&self, repository: &Repository) -> Result<()> {
+        let key: String = label(repository.key());
+        let mut expected: BTreeSet<String> = BTreeSet::new();
+        self.each_volume(|volume| expected.extend(volume.labels.contains_key(&key).then(|| volume.name.clone())))?;
+        // After the labels, each of which follows a backup.
+        for id in repository.backups(None)? {
+            expected.remove(&id.volume);
+        }
+        expected.iter().for_each(|name| self.write_report(name, &key, ""));
+        Ok(())
+    }
+
+    /// Records that all of a backup was read. Only the newest counts, since the next one builds on it.
+    pub(crate) fn report_read(&self, repository: &Repository, volume: &Volume, id: &BackupId) {
+        let key: String = label(repository.key());
+        let own: Filter = Filter {
+            cluster: Some(self.id().to_owned()),
+            ..Filter::default()
+        };
+        if volume.labels.contains_key(&key)
+            && let Ok(all) = repository.matches(Some(&id.volume), &own)
+            && all.candidates.iter().map(|one| &one.id).max() == Some(id)
+        {
+            self.write_report(&volume.name, &key, &now_unix_s().to_string());
         }
     }
 

@@ -306,6 +306,7 @@ impl Cluster {
         let kept: Result<u64> = self.delete_after_sleep(repository, keep_woken);
         let rest: Result<()> = self
             .release_finished(repository)
+            .and(self.stop_expecting_needless_scrubs(repository))
             .and(self.measure_space(repository, None));
         kept.and_then(|kept| rest.map(|()| kept))
             .map_err(|error| Error::Failed(error.to_string()))
