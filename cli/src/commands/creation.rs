@@ -3,6 +3,8 @@
 use cairn_api::control::{GetSnapshotRequest, GetVolumeRequest, SnapshotState, Volume, VolumeState};
 use cairn_api::features::Feature;
 use cairn_api::ids::RequestId;
+use cairn_client::Client;
+use tonic::{Code, Status};
 
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -11,12 +13,10 @@ use crate::output::remark;
 /// The `request_id` for all attempts to create a volume of this name.
 pub(super) async fn volume_request(context: &Context, name: &str, keep_existing: bool) -> Result<String, CliError> {
     let request: GetVolumeRequest = GetVolumeRequest { name: name.to_owned() };
-    let found = context
-        .engines
-        .glance(async |client| client.get_volume(request.clone()).await)
-        .await;
-    let is_taken: bool = found.is_some_and(|own| own.get_ref().state() != VolumeState::Deleting);
-    request_id(context, is_taken.then(|| format!("volume '{name}'")), keep_existing).await
+    let exists = async |client: &mut Client| {
+        Ok(client.get_volume(request.clone()).await?.get_ref().state() != VolumeState::Deleting)
+    };
+    request_id(context, &format!("volume '{name}'"), keep_existing, exists).await
 }
 
 /// The same for a snapshot of a volume. A group snapshot is all or nothing, so its first volume stands for it.
@@ -30,32 +30,47 @@ pub(super) async fn snapshot_request(
         volume: volume.to_owned(),
         name: name.to_owned(),
     };
-    let found = context
-        .engines
-        .glance(async |client| client.get_snapshot(request.clone()).await)
-        .await;
-    let is_taken: bool = found.is_some_and(|own| own.get_ref().state() != SnapshotState::Deleting);
+    let exists = async |client: &mut Client| {
+        Ok(client.get_snapshot(request.clone()).await?.get_ref().state() != SnapshotState::Deleting)
+    };
     request_id(
         context,
-        is_taken.then(|| format!("snapshot '{name}' of volume '{volume}'")),
+        &format!("snapshot '{name}' of volume '{volume}'"),
         keep_existing,
+        exists,
     )
     .await
 }
 
-/// The engines decide on a conflict, unless some ignore the id: then what was `taken` before the first attempt has to.
-async fn request_id(context: &Context, taken: Option<String>, keep_existing: bool) -> Result<String, CliError> {
+/// The engines decide on a conflict, unless some ignore the id. Then the name has to be free before the first attempt, and only an
+/// engine's answer shows that: an upgrade is full of elections.
+async fn request_id(
+    context: &Context,
+    what: &str,
+    keep_existing: bool,
+    exists: impl AsyncFn(&mut Client) -> Result<bool, Status>,
+) -> Result<String, CliError> {
+    let is_taken = async |client: &mut Client| match exists(client).await {
+        Err(status) if status.code() == Code::NotFound => Ok(false),
+        answer => answer,
+    };
+    let seen: Option<bool> = context.engines.glance(&is_taken).await;
     if keep_existing {
-        taken.inspect(|what| remark(&format!("The {what} already exists.")));
+        if seen == Some(true) {
+            remark(&format!("The {what} already exists."));
+        }
         return Ok(String::new());
     }
-    if let Some(what) = taken
-        && context
-            .engine_without(Feature::Requests, "cannot check the name")
-            .await?
-            .is_some()
+    let doing: String = format!("cannot create {what}");
+    if seen != Some(false)
+        && context.engine_without(Feature::Requests, &doing).await?.is_some()
+        && context.engines.call(&doing, &is_taken).await?
     {
-        return Err(CliError::new(Kind::Conflict, format!("{what} already exists"), REMEDY));
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!("{doing}: it already exists"),
+            REMEDY,
+        ));
     }
     Ok(RequestId::random().to_string())
 }

@@ -41,6 +41,8 @@ fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
     let create = |size| run(&format!("--engine {} volume create data --size {size}", fake.address));
     create("1GiB").ok();
     assert_eq!(create("1GiB").code, 4);
+    fake.state().not_now = 1;
+    assert_eq!(create("1GiB").code, 4, "an election is no sign that the name is free");
     let kept = create("1GiB --keep-existing");
     assert_eq!(
         (kept.code, kept.stderr.as_str()),

@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 
 use super::job::{Job, to_cli_error};
 use super::lost;
-use super::restore::{create, fill, taken};
+use super::restore::{create, fill, taken, used};
 use crate::args::RestoreArgs;
+use crate::commands::creation::was_attached;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::views::ObjectListView;
@@ -73,6 +74,9 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
             format!("`cairn backup list {target}` shows what there is"),
         ));
     }
+    if !args.keep_existing {
+        claims.iter().try_for_each(|found| check_unused(&cluster, &found.id))?;
+    }
     if args.name.is_some() {
         warn_of_other_claims(&repository, args, &claims).map_err(to_cli_error)?;
     }
@@ -89,7 +93,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
             objects: [mut claim, mut volume],
             ..
         } = found;
-        let new: String = format!("restored-{}", id.session);
+        let new: String = restored_name(&id);
         let made: Volume = match cluster.volume(&new) {
             Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
             there => there.map_err(to_cli_error).inspect(|_| {
@@ -198,6 +202,19 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
         "backups of several clusters or volumes match these PVCs, so nothing is restored",
         "choose with --cluster ID, --before TIME or --volume VOLUME",
     ))
+}
+
+fn restored_name(backup: &BackupId) -> String {
+    format!("restored-{}", backup.session)
+}
+
+/// A volume from an earlier run is only the backup's content until a pod uses it.
+fn check_unused(cluster: &Cluster, backup: &BackupId) -> Result<(), CliError> {
+    match cluster.volume(&restored_name(backup)) {
+        Ok(there) if was_attached(&there) => Err(used(&there.name)),
+        Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+        Err(error) => Err(to_cli_error(error)),
+    }
 }
 
 /// Refuses a backup that may not be its volume's newest.
