@@ -1,4 +1,4 @@
-//! A node that answers on the control network, while its replication network fails.
+//! A node that answers on the control network, while its replication network, or one link of that, fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,4 +99,39 @@ fn it_is_reported_gets_no_replicas_and_stalls_no_volume_after_a_failover() -> Re
     status_says(cluster, "All is well")?;
     ensure!(new.read(0, 4096)? == [3; 4096], "the fenced write has landed");
     Ok(())
+}
+
+#[test]
+fn both_ends_of_a_broken_link_serve_in_turn_and_a_rejecting_firewall_is_noticed() -> Result<()> {
+    let fabric: Arc<Fabric> = Arc::new(Fabric::new(ENGINES)?);
+    fabric.enter()?;
+    let cluster: &Cluster = &start(&fabric)?;
+    let made: Value = typed(cluster, "volume create two --size 1MiB --replicas 2 --near d")?;
+    let replicas: &Vec<Value> = made["replicas"].as_array().context("no replicas")?;
+    let has_data = |index: &usize| {
+        let name: &str = &cluster.engines[*index].config.name;
+        replicas.iter().any(|own| own["node"] == name && own["witness"] != true)
+    };
+    let other: usize = (0..CUT).find(has_data).context("no second replica")?;
+    status_says(cluster, "All is well")?;
+    let connect = |index: usize| {
+        wait::until("the volume opens", TIMEOUT, || {
+            Client::connect(&cluster.engines[index].nbd_unix(), "two")
+        })
+    };
+    let mut first: Client = connect(CUT)?;
+    first.write(0, &[1; 4096])?;
+    let rule = |words: &str| fabric.run(CUT, "nft", &format!("add rule ip second in ip saddr {words}"));
+    rule(&format!("10.78.0.1{other} drop"))?;
+    status_says(cluster, "is degraded: two (no link from its leader on")?;
+    first.write(0, &[2; 4096])?;
+    first.disconnect()?;
+    wait::until("the other end serves", TIMEOUT, || {
+        connect(other)?.write(4096, &[3; 4096])
+    })?;
+    ensure!(connect(other)?.read(0, 8192)? == [[2; 4096], [3; 4096]].concat());
+    rule("10.78.0.0/24 reject")?;
+    status_says(cluster, "Node d answers, but is unreachable on the replication network")?;
+    fabric.run(CUT, "nft", "flush chain ip second in")?;
+    status_says(cluster, "All is well")
 }
