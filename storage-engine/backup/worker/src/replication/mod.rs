@@ -168,15 +168,18 @@ impl CopyWorker {
                     .persist(|| self.site.member(volume)?.map_or(Ok(()), admit))?;
             }
         }
-        let promotion: Option<Promotion> = self.replicator().prepare_promotion(force)?;
-        if let Some(planned) = promotion.as_ref().filter(|_| !force && role.site != self.cluster.id())
-            && let Some(what) = self.differences(&planned.round)?.first()
+        // Before the last round is applied, since no round makes a volume smaller or changes its sectors.
+        if !force
+            && role.phase == Phase::Demoted
+            && role.site != self.cluster.id()
+            && let Some(round) = &role.round
+            && let Some(what) = self.differences(round)?.first()
         {
             return Err(Error::Locked(format!(
                 "{what}: delete the standby and repeat this to get a matching one, or add --force to keep it"
             )));
         }
-        Ok(promotion)
+        self.replicator().prepare_promotion(force)
     }
 
     /// The copy's state.
