@@ -158,6 +158,10 @@ rules:
   - apiGroups: [""]
     resources: [namespaces, persistentvolumes]
     verbs: [get]
+  # Pods say which PVCs belong together, and which have hooks.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
@@ -228,16 +232,20 @@ rules:
     verbs: [patch]
   - apiGroups: [cairn.storage]
     resources: [volumes]
-    verbs: [list, watch, create, delete]
+    verbs: [list, watch, create, patch, delete]
   - apiGroups: [cairn.storage]
     resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
-    resources: [volumesnapshots]
-    verbs: [get, list, create, delete]
+    resources: [volumesnapshots, volumesnapshotcontents]
+    verbs: [get, list, create, patch, delete]
   - apiGroups: [snapshot.storage.k8s.io]
-    resources: [volumesnapshotcontents]
+    resources: [volumesnapshotclasses]
     verbs: [get]
+  # A snapshot that is lost is marked as failed.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots/status, volumesnapshotcontents/status]
+    verbs: [patch]
   # For the automatic expansion of PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -496,8 +504,13 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer]
+    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer, cairn-metrics]
     verbs: [get, patch, delete]
+  # An annotation makes the Prometheus Operator read a new token for metrics.
+  - apiGroups: [monitoring.coreos.com]
+    resources: [servicemonitors]
+    resourceNames: [cairn-engines]
+    verbs: [patch]
   # An engine gets its certificate as an annotation of its pod.
   - apiGroups: [""]
     resources: [pods]
@@ -725,7 +738,11 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /run/cairn-backup}
             - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
+            - {name: metrics-token, mountPath: /etc/cairn-metrics, readOnly: true}
       volumes:
+        # The operator creates it.
+        - name: metrics-token
+          secret: {secretName: cairn-metrics, optional: true}
         - name: config
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         # It asks engines for the same as the CSI controller does.
@@ -965,7 +982,11 @@ spec:
           volumeMounts:
             - {name: wishes, mountPath: /etc/cairn, readOnly: true}
             - {name: identity, mountPath: /run/cairn-operator}
+            - {name: metrics-token, mountPath: /etc/cairn-metrics, readOnly: true}
       volumes:
+        # The operator creates it.
+        - name: metrics-token
+          secret: {secretName: cairn-metrics, optional: true}
         - name: wishes
           configMap: {name: cairn-wishes}
         # Its own certificate, which no other pod has.
