@@ -1,7 +1,7 @@
 //! `cairn authority …`, `cairn login` and `cairn context …`: the certificate authority, and this user's credentials.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_api::control::{CreateJoinTokenRequest, GetClusterRequest, GetNodeRequest};
@@ -29,18 +29,15 @@ fn refuse(error: &AuthorityError) -> CliError {
 pub(crate) fn create(output: Output, args: &AuthorityCreateArgs) -> Result<(), CliError> {
     // The name must do for everybody's certificate.
     named(&args.cluster, "engine/a")?;
-    let key_file = args.folder.join(AUTHORITY_KEY_FILE);
-    if key_file.exists() {
-        let what = format!(
-            "{} already exists, and is needed to issue certificates",
-            key_file.display()
-        );
+    let (key_file, file): (PathBuf, PathBuf) = (args.folder.join(AUTHORITY_KEY_FILE), args.folder.join(AUTHORITY_FILE));
+    if let Some(existing) = [&key_file, &file].into_iter().find(|own| own.exists()) {
+        let what = format!("{} already exists, and belongs to another CA", existing.display());
         return Err(CliError::new(Kind::Conflict, what, "choose another folder"));
     }
     make_folder(&args.folder)?;
     let (authority, key) = Authority::create(&args.cluster).map_err(|error| refuse(&error))?;
     write_private(&key_file, &key)?;
-    write_private(&args.folder.join(AUTHORITY_FILE), authority.certificate())?;
+    write_private(&file, authority.certificate())?;
     output.show(&AuthorityView {
         cluster: args.cluster.clone(),
         folder: args.folder.display().to_string(),
@@ -50,6 +47,12 @@ pub(crate) fn create(output: Output, args: &AuthorityCreateArgs) -> Result<(), C
 fn named(cluster: &str, who: &str) -> Result<Identity, CliError> {
     let identity = format!("{cluster}/{who}").parse();
     identity.map_err(|error: cairn_tls::IdentityError| CliError::new(Kind::Usage, error.to_string(), ""))
+}
+
+/// The cluster of the certificate that is there, even if that has expired.
+fn cluster_in(paths: &Paths) -> Option<String> {
+    let identity: Identity = Identity::of(pem::certificates(&paths.certificate).ok()?.first()?).ok()?;
+    Some(identity.cluster)
 }
 
 /// `cairn authority issue`.
@@ -68,6 +71,17 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
         .issue_at(&identity, args.days, &args.host)
         .map_err(|error| refuse(&error))?;
     let paths: Paths = Paths::in_folder(&args.to);
+    if let Some(other) = cluster_in(&paths).filter(|other| other != cluster) {
+        let what: String = format!(
+            "{} has a certificate of cluster {other}, not of {cluster}",
+            args.to.display()
+        );
+        return Err(CliError::new(
+            Kind::Conflict,
+            what,
+            "choose another folder, or delete that one",
+        ));
+    }
     // During a rotation, peers still show certificates of the other CA.
     let trusted: String = match paths.authority.exists() {
         true => pem::text(&paths.authority).map_err(|error| CliError::failed(error.to_string(), ""))?,
@@ -150,6 +164,24 @@ fn copy(from: &Paths, to: &Paths) -> Result<(), CliError> {
     written.map_err(|error| CliError::failed(error.to_string(), ""))
 }
 
+/// Whether a login would replace the only copy of a key for another cluster. Clusters may have the same name, or the same CA.
+fn is_for_another_cluster(known: &Paths, args: &LoginArgs) -> bool {
+    let Ok(trusted) = pem::certificates(&known.authority) else {
+        return false;
+    };
+    if let Some(token) = &args.token {
+        return token
+            .parse()
+            .is_ok_and(|token: JoinToken| !trusted.iter().any(|own| token.is_of(own)));
+    }
+    args.identity.as_deref().map(Paths::in_folder).is_some_and(|new| {
+        pem::certificates(&new.authority).is_ok_and(|offered| !offered.iter().any(|own| trusted.contains(own)))
+            || cluster_in(&new)
+                .zip(cluster_in(known))
+                .is_some_and(|(one, other)| one != other)
+    })
+}
+
 /// `cairn login`: asks an engine first, so that what does not work is found now.
 pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), CliError> {
     let mut engines = global.engines_named();
@@ -171,6 +203,11 @@ pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), C
     }
     let path = contexts::path()?;
     let folder = path.with_file_name(&args.name);
+    if is_for_another_cluster(&Paths::in_folder(&folder), args) {
+        let what: String = format!("context '{}' is for another cluster or CA", args.name);
+        let remedy: String = format!("choose another name, or delete {} with its key", folder.display());
+        return Err(CliError::new(Kind::Conflict, what, remedy));
+    }
     let identity = match (&args.token, &args.identity) {
         (Some(token), _) => {
             let address = redeem(token, &folder, global.timeout).await?;

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::SNAPSHOTS_MAX;
+use cairn_core::event::Member;
 
 use crate::VolumeKey;
 use crate::catalogue::Catalogue;
@@ -199,6 +200,25 @@ pub fn spare_replica(catalogue: &Catalogue, group: GroupId, disk: DiskId) -> Opt
         .find(|own| own.disk == disk)?
         .id;
     shed(catalogue, group, replica).is_ok().then_some(replica)
+}
+
+/// The unreachable members that a volume has to shed too. No replica is removed if the rest would have no quorum, so the volume would
+/// be purged instead, although a reachable node has all of it.
+pub fn holding_up(catalogue: &Catalogue, group: GroupId, is_alive: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
+    let Some(volume) = catalogue.volumes.get(&group) else {
+        return Vec::new();
+    };
+    let members: Vec<Member> = volume.members();
+    let has_quorum: bool = members.iter().filter(|own| is_alive(own.replica)).count() * 2 > members.len();
+    let (alive, offline): (Vec<Member>, Vec<Member>) = members
+        .iter()
+        .filter(|own| !volume.member_changes.is_leaving(own.replica))
+        .partition(|own| is_alive(own.replica));
+    if !has_quorum || alive.iter().all(Member::is_witness) {
+        return Vec::new();
+    }
+    let excess: usize = (offline.len() + 1).saturating_sub(alive.len());
+    offline.iter().take(excess).map(|own| own.replica).collect()
 }
 
 /// Frees `wanted` blocks on a disk. `held` has the entries oldest first, each with its blocks there. Of a volume that exists only for the

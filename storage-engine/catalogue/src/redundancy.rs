@@ -2,9 +2,9 @@
 //!
 //! Votes say nothing about that: a witness has no full copy, and a replica on a lost disk votes until its successor has caught up. A
 //! replica that is merely offline still counts, so a restart raises no alarm. So does one on a disk that is being replaced and still
-//! serves. A volume that was asked for one replica, and is now getting more, has lost nothing.
+//! serves. A volume that has only ever had its first replica, and is now getting more, has lost nothing.
 
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
@@ -25,7 +25,7 @@ pub enum Presence {
 
 /// Whether the volume should have several full copies, and exactly one is left.
 pub fn has_one_copy(catalogue: &Catalogue, volume: &VolumeRecord, presence: impl Fn(ReplicaId) -> Presence) -> bool {
-    let has_had_more: bool = volume.replicas.len() > 1 || volume.member_changes.generation() > 0;
+    let has_had_more: bool = volume.replicas.len() > 1 || volume.member_changes.revision > LogIndex(0);
     if !has_had_more || volume.replicas_wanted() == 1 || volume.deleting || tiering::needs_no_replica(catalogue, volume)
     {
         return false;

@@ -134,6 +134,11 @@ impl FromStr for JoinToken {
 }
 
 impl JoinToken {
+    /// Whether it is for a certificate from this CA.
+    pub fn is_of(&self, authority: &CertificateDer<'_>) -> bool {
+        hash(authority) == self.authority
+    }
+
     /// Gets the certificate within so long. `who` is refused if the token is for somebody else, as ROLE/NAME.
     ///
     /// # Errors

@@ -75,9 +75,36 @@ fn engines_and_people_join_with_a_token_and_nothing_else() -> Result<()> {
     );
     let created = cairn("alice", &["volume", "create", "data", "--size", "16MiB"])?;
     ensure!(created.code == Some(0), "{}", created.text());
-    let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "data")?;
-    client.write(0, &[7; 4096])?;
+    Client::connect(&cluster.engines[1].nbd_tcp(), "data")?.write(0, &[7; 4096])?;
+    no_command_replaces_the_files_of_another_cluster(&cluster, &token("administrator/alice")?)?;
     an_expired_login_says_so(&cluster)
+}
+
+/// Bob is logged in to a cluster that has the same name. Alice is logged in to that of the token.
+fn no_command_replaces_the_files_of_another_cluster(cluster: &Cluster, token: &str) -> Result<()> {
+    let (home, address) = (cluster.dir().join("bob"), cluster.engines[0].control_address());
+    let cairn = |line: &str, config: &str| {
+        let tool = Tool::new(&cluster.binaries().cli).timeout(LIMIT).dir(&home);
+        tool.args(line.split(' ')).env("CAIRN_CONFIG", home.join(config))
+    };
+    cluster.make_authority(&home.join("namesake"), "prod")?;
+    cluster.make_authority(&home.join("staging"), "staging")?;
+    cluster.issue("administrator/bob", &home.join("namesake"), &home.join("prod"))?;
+    let files = || ["key.pem", "authority.pem"].map(|file| std::fs::read(home.join("prod").join(file)).ok());
+    let before = files();
+    for line in [
+        &format!("login prod --token {token}"),
+        &format!("login prod --identity ../alice/prod --engine {address}"),
+        "authority issue viewer/bob --authority staging --to prod",
+        "authority create prod",
+    ] {
+        let ran = cairn(line, "config.toml").run()?;
+        ensure!(ran.code == Some(4) && files() == before, "{line}: {}", ran.text());
+    }
+    // The token is not used up, and renews a login to its own cluster.
+    cairn(&format!("login prod --token {token}"), "../alice/config.toml")
+        .ok()
+        .map(drop)
 }
 
 /// The first engine has the CA's key. Alice's folder also trusts another CA, as during a rotation.

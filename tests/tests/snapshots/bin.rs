@@ -183,6 +183,26 @@ fn full_disks_shed_their_replicas_of_a_deleted_volume_which_regrows_when_it_is_u
 }
 
 #[test]
+fn a_full_disk_purges_no_volume_that_another_has_while_a_third_is_offline() -> Result<()> {
+    with_fresh(&small(3), |cluster| {
+        let part: u64 = mib(cluster, "capacity_bytes")? * 3 / 5;
+        typed(cluster, "volume create deleted --size 1GiB")?;
+        typed(cluster, "volume create live --size 1GiB --replicas 1 --near a")?;
+        fill(cluster, "deleted", 0..part, 1)?;
+        typed(cluster, "volume delete deleted")?;
+        cluster.engines[2].kill()?;
+        fill(cluster, "live", 0..part, 2)?;
+        typed(cluster, "volume undelete deleted")?;
+        holds(cluster, "deleted", 0..part, 1)?;
+        wait::until("one copy is reported", TIMEOUT, || {
+            let status: String = cluster.run(&["status"])?.text();
+            ensure!(status.contains("OneCopy"), "{status}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn the_bin_yields_to_a_new_replica_on_the_disk_that_needs_it() -> Result<()> {
     with_fresh(&small(3), |cluster| {
         let part: u64 = mib(cluster, "capacity_bytes")? / 10;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 use cairn_api::{control as api, labels};
+use cairn_catalogue::bin::holding_up;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Refusal, SnapshotRecord, UndoCommand, VolumeRecord};
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
+use super::survey::{self, Survey};
 use super::{convert, feature_gates};
 use crate::meta::group::MetaError;
 use crate::state::Engine;
@@ -84,21 +86,32 @@ pub(crate) async fn shed_replica(
     engine: &Arc<Engine>,
     request: Request<api::ShedReplicaRequest>,
 ) -> Result<Response<api::ShedReplicaReply>, Status> {
-    on_leader!(
-        engine,
-        request,
-        shed_replica,
-        |engine, request: api::ShedReplicaRequest| async {
+    on_leader!(engine, request, shed_replica, |engine, request| shed_for_space(
+        &engine, request
+    ))
+}
+
+async fn shed_for_space(
+    engine: &Arc<Engine>,
+    request: api::ShedReplicaRequest,
+) -> Result<api::ShedReplicaReply, Status> {
+    let group: GroupId = GroupId(request.volume_id);
+    shed(engine, group, ReplicaId(request.replica_id), NEEDED).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    if let Some(volume) = catalogue.volumes.get(&group) {
+        let seen: Survey = survey::survey(engine, &catalogue, Some(volume)).await;
+        let offline: Vec<ReplicaId> = holding_up(&catalogue, group, |replica| seen.is_alive(replica));
+        for replica in offline {
             shed(
-                &engine,
-                GroupId(request.volume_id),
-                ReplicaId(request.replica_id),
-                NEEDED,
+                engine,
+                group,
+                replica,
+                "it is unreachable, and another disk needs the space",
             )
-            .await
-            .map(|()| api::ShedReplicaReply {})
+            .await?;
         }
-    )
+    }
+    Ok(api::ShedReplicaReply {})
 }
 
 /// Why a disk takes space from the bin.

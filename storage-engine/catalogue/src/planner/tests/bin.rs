@@ -3,10 +3,11 @@
 use cairn_api::ids::{DiskId, GroupId};
 
 use super::{GIB, Scene};
-use crate::bin::{Eviction, give_way, spare_replica};
+use crate::bin::{Eviction, give_way, holding_up, spare_replica};
 use crate::codec::{decode_command, encode_command};
 use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
+use crate::redundancy::{Presence, has_one_copy};
 use crate::samples::{disk, node, run};
 use crate::{Binned, Command, Fate, Item, PlacementCommand, UndoCommand};
 
@@ -105,9 +106,42 @@ fn a_volume_sheds_all_replicas_but_one_and_regrows_only_when_it_is_undeleted() {
         snapshot: None,
     };
     scene.run(Command::Undo(UndoCommand::Undelete(item, "v0".to_owned())));
+    let is_alone = |scene: &Scene| {
+        has_one_copy(&scene.catalogue, &scene.catalogue.volumes[&FIRST], |_| {
+            Presence::Present
+        })
+    };
+    assert!(is_alone(&scene));
     settle(&mut scene);
+    assert!(!is_alone(&scene));
     assert_eq!(disks(&scene).len(), 3);
     assert_eq!(spare_replica(&scene.catalogue, FIRST, disk(3)), None);
+}
+
+#[test]
+fn an_unreachable_replica_is_shed_too_only_if_that_leaves_a_reachable_one() {
+    for (nodes, offline, expected) in [
+        (&[1_u8, 2, 3][..], &[][..], &[][..]),
+        (&[1, 2, 3], &[3], &[3]),
+        (&[1, 2, 3], &[2, 3], &[]),
+        (&[1, 2, 3, 4, 5], &[5], &[]),
+        (&[1, 2, 3, 4, 5], &[4, 5], &[4]),
+    ] {
+        let mut scene = binned(5, &[nodes]);
+        let on = |numbers: &[u8]| {
+            Vec::from_iter(
+                numbers
+                    .iter()
+                    .map(|own| spare_replica(&scene.catalogue, FIRST, disk(*own)).unwrap()),
+            )
+        };
+        let (first, offline, expected) = (on(&[1])[0], on(offline), on(expected));
+        scene.run(Command::Undo(UndoCommand::Shed(FIRST, first)));
+        assert_eq!(
+            holding_up(&scene.catalogue, FIRST, |own| !offline.contains(&own)),
+            expected
+        );
+    }
 }
 
 #[test]
