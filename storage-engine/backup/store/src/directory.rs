@@ -1,6 +1,4 @@
 //! A directory, local or on NFS. An object is written under a temporary name, flushed, and linked to its key, which fails if that exists.
-//!
-//! Its files and folders are for their owner, and also for their group if that may write to the directory itself.
 
 use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
@@ -11,10 +9,11 @@ use bytes::Bytes;
 use cairn_backup_core::format::{HEADER, Id};
 use cairn_backup_core::store::{OBJECT_BYTES_MAX, Object, Span};
 use cairn_backup_core::{Error, Pending, Result, Store};
-use cairn_tls::private;
 use tokio::runtime::Handle;
 
 use crate::filesystem::Filesystem;
+#[cfg(unix)]
+use crate::modes;
 use crate::task::{now_unix_s, random, spawn, unix_s};
 
 /// The folder of objects that are being written.
@@ -122,7 +121,7 @@ impl Store for Directory {
             }
             if is_first {
                 for name in FOLDERS.into_iter().chain([INCOMING, HEADER, "copies"]) {
-                    restrict(root, &root.join(name));
+                    modes::restrict(root, &root.join(name));
                 }
             }
             let reserve: PathBuf = root.join(RESERVE);
@@ -226,7 +225,7 @@ fn create_once(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
 fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
     make_parents(root, temporary)?;
     let mut file = File::create_new(temporary)?;
-    restrict(root, temporary);
+    modes::adopt(root, &file);
     file.write_all(content)?;
     file.sync_all()?;
     make_parents(root, path)?;
@@ -248,23 +247,19 @@ fn make_parents(root: &Path, path: &Path) -> io::Result<()> {
 
 fn make_folder(root: &Path, folder: &Path) -> io::Result<()> {
     if made(fs::create_dir(folder))? {
-        restrict(root, folder);
+        modes::adopt_folder(root, folder);
     }
     Ok(())
 }
 
-fn restrict(root: &Path, path: &Path) {
-    #[cfg(unix)]
-    let is_shared: bool = fs::metadata(root).is_ok_and(|own| std::os::unix::fs::MetadataExt::mode(&own) & 0o020 != 0);
-    #[cfg(not(unix))]
-    let is_shared: bool = root.is_dir();
-    let closed: u32 = if is_shared {
-        private::OTHERS
-    } else {
-        private::GROUP_AND_OTHERS
-    };
-    // Some file servers have no modes, and a folder may be missing or another member's.
-    let _ = File::open(path).and_then(|file| private::restrict(&file, closed));
+/// Windows has no modes, and writes no objects.
+#[cfg(not(unix))]
+mod modes {
+    use super::{File, Path};
+
+    pub(super) const fn restrict(_root: &Path, _path: &Path) {}
+    pub(super) const fn adopt(_root: &Path, _file: &File) {}
+    pub(super) const fn adopt_folder(_root: &Path, _folder: &Path) {}
 }
 
 fn flush(folder: &Path) -> io::Result<()> {

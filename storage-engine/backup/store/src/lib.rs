@@ -6,6 +6,8 @@
 mod bucket;
 mod directory;
 mod filesystem;
+#[cfg(unix)]
+mod modes;
 mod probe;
 mod task;
 mod unproven;
