@@ -237,3 +237,19 @@ fn backups_that_nobody_reads_are_reported_and_the_next_backup_reads_them() -> Re
         })
     })
 }
+
+#[test]
+fn a_worker_that_starts_late_reads_the_shares_of_the_days_before() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        json(cluster, "create data --to vault")?;
+        fs::write(&crate::user::files(&cluster.dir().join("vault/packs"))[0], "x")?;
+        label::set(cluster, "data", &key_with(cluster, "data", "scrubbed")?, "1")?;
+        let _worker: Worker = Worker(backup(cluster, "serve").start()?);
+        wait::until("the corruption is found", TIMEOUT, || {
+            ensure!(json(cluster, "list vault")?["backups"][0]["damaged"] == true);
+            Ok(())
+        })
+    })
+}

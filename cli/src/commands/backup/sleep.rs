@@ -96,7 +96,7 @@ pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
     show(job, &cluster.volume(name).map_err(to_cli_error)?)
 }
 
-/// Collects garbage, and scrubs the day's share of the repository.
+/// Collects garbage, and scrubs the day's share of the repository, and those of days without maintenance.
 fn maintain(
     cluster: &Cluster,
     target: &str,
@@ -105,9 +105,10 @@ fn maintain(
 ) -> Result<(), CliError> {
     super::delete::maintain(cluster, target, repository, keep_woken)?;
     let collected: Result<Collected, Error> = cairn_backup::collect(repository, IDLE_MAX, false);
-    let damage: Vec<Error> = repository
+    let mut damage: Vec<Error> = repository
         .scrub(share_at(now_unix_s()), SCRUB_DAYS)
         .map_err(to_cli_error)?;
+    damage.extend(cluster.scrub_missed(repository).map_err(to_cli_error)?);
     cluster.report_scrubbed(repository, &damage).map_err(to_cli_error)?;
     damage
         .into_iter()

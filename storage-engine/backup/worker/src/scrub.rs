@@ -12,13 +12,17 @@ use cairn_backup_core::{Error, Filter, Repository, Result};
 use cairn_backup_store::now_unix_s;
 use cairn_client::reports::SCRUBBED;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, if_found};
 use crate::target::SCRUB_DAYS;
 
 const DAY_S: u64 = 86_400;
 
 pub(crate) fn label(key: &RepositoryKey) -> String {
     format!("{SCRUBBED}{:.8}", key.id().to_string())
+}
+
+fn scrubbed_until(volume: &Volume, label: &str) -> Option<u64> {
+    volume.labels.get(label)?.parse().ok()
 }
 
 /// The share of the day that has this time.
@@ -38,7 +42,7 @@ impl Cluster {
     /// Reads what is due of a volume's backups, and returns the damage. The next backup does without those objects.
     pub fn scrub_due(&self, repository: &Repository, name: &str) -> Result<Vec<Error>> {
         let (key, volume): (String, Volume) = (label(repository.key()), self.volume(name)?);
-        let Some(since_s) = volume.labels.get(&key).and_then(|time| time.parse().ok()) else {
+        let Some(since_s) = scrubbed_until(&volume, &key) else {
             return Ok(Vec::new());
         };
         let (shares, until_s): (Vec<u8>, u64) = due(since_s, now_unix_s());
@@ -47,6 +51,22 @@ impl Cluster {
         }
         let damage: Vec<Error> = repository.scrub_some(Some(name), &shares, SCRUB_DAYS)?;
         self.report(name, &key, &until_s.to_string());
+        Ok(damage)
+    }
+
+    /// The same for all volumes whose backups were not scrubbed yesterday, since daily maintenance reads only today's share.
+    pub fn scrub_missed(&self, repository: &Repository) -> Result<Vec<Error>> {
+        let (key, today): (String, u64) = (label(repository.key()), now_unix_s() / DAY_S);
+        let mut behind: Vec<String> = Vec::new();
+        self.each_volume(|volume| {
+            if scrubbed_until(volume, &key).is_some_and(|time| time / DAY_S + 1 < today) {
+                behind.push(volume.name.clone());
+            }
+        })?;
+        let mut damage: Vec<Error> = Vec::new();
+        for name in behind {
+            damage.extend(if_found(self.scrub_due(repository, &name))?.unwrap_or_default());
+        }
         Ok(damage)
     }
 
