@@ -153,6 +153,19 @@ pub(super) fn volume_limits(source: &Arc<Source>, fields: &Fields) -> Result<Sub
     })
 }
 
+/// A volume that sleeps or is being restored has more data than it has allocated.
+fn content(volume: &VolumeView) -> Option<String> {
+    match volume.origin.as_ref().filter(|origin| origin.backup && !origin.whole) {
+        Some(origin) if origin.is_asleep => {
+            Some(format!("It is asleep, and its data is in the backup {}.", origin.name))
+        }
+        Some(origin) => Some(format!("It is being restored from {}.", origin.name)),
+        None => volume
+            .allocated_bytes
+            .map(|bytes| format!("It contains {} of data.", ByteSize(bytes))),
+    }
+}
+
 pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
     let volume: VolumeView = volume_of(source, fields)?;
     let mut subject: Subject = Subject::of(&volume);
@@ -193,11 +206,7 @@ pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<
             .push(format!("It has {}: {newest}{more}.", count(names.len(), "snapshot")));
         subject.present.insert("snapshots", "keep-snapshots".to_owned());
     }
-    subject.remarks.extend(
-        volume
-            .allocated_bytes
-            .map(|bytes| format!("It contains {} of data.", ByteSize(bytes))),
-    );
+    subject.remarks.extend(content(&volume));
     subject.remarks.extend(
         volume
             .attached_to
@@ -303,6 +312,23 @@ pub(super) fn disk(source: &Arc<Source>, fields: &Fields) -> Result<Subject, Cli
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sleeping_volume_is_not_called_empty() {
+        let volume = api::Volume {
+            asleep: true,
+            origin: Some(api::VolumeOrigin {
+                name: "vault/v@asleep".to_owned(),
+                backup: "pin".to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        assert_eq!(
+            content(&VolumeView::new(&volume, &NodeNames::new())).unwrap(),
+            "It is asleep, and its data is in the backup vault/v@asleep."
+        );
+    }
 
     #[test]
     fn a_present_value_is_never_rounded() {

@@ -75,9 +75,13 @@ fn summary(volume: &VolumeView) -> String {
         Some(STANDBY) => "fenced".to_owned(),
         Some(user) => format!("attached to {user}"),
     };
-    let parts: [Option<String>; 7] = [
+    let parts: [Option<String>; 8] = [
         Some(ByteSize(volume.size_bytes).to_string()),
         volume.leader.is_some().then_some(user),
+        volume
+            .origin
+            .as_ref()
+            .and_then(|own| (own.backup && !own.whole).then(|| own.progress())),
         volume.replication.as_ref().map(ToString::to_string),
         volume.pool.as_ref().map(|pool| format!("pool {pool}")),
         volume.encryption.as_ref().map(|_| "encrypted".to_owned()),
