@@ -260,6 +260,8 @@ pub struct RestoredView {
     pub cluster: String,
     /// Whether all of that is there.
     pub whole: bool,
+    /// Whether a client had attached the volume before this command, and so may have changed it.
+    pub was_attached: bool,
     /// The blocks that the backup lacks. Reads of them fail.
     pub lost: Vec<LackingView>,
 }
@@ -268,6 +270,9 @@ impl View for RestoredView {
     fn table(&self) -> String {
         let (volume, backup, data): (&str, &str, ByteSize) = (&self.volume, &self.backup, ByteSize(self.data_bytes));
         let state: String = match self.whole {
+            true if self.was_attached => format!(
+                "Volume '{volume}' was restored from {backup}. It has been attached, so its content may differ."
+            ),
             true => format!("Volume '{volume}' holds {backup}: {data} of data, whose digest is that of the backup."),
             false => format!("Volume '{volume}' is being restored from {backup}: {data} are still to be fetched."),
         };

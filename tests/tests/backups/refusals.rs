@@ -9,10 +9,11 @@ use cairn_history::bulk;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::{self, Server};
-use cairn_tests::{Cluster, Tool};
+use cairn_tests::{Cluster, Tool, wait};
 
 use crate::gate::Gate;
-use crate::user::{MIB, alone, backup, files, json, noisy, read, refused, restores};
+use crate::sites::TIMEOUT;
+use crate::user::{MIB, add_vault, alone, backup, files, json, noisy, read, refused, restores, typed, write};
 
 fn wrong_names(cluster: &Cluster) -> Result<()> {
     cluster.create_volume("empty", MIB)?;
@@ -175,6 +176,55 @@ fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
         )?;
         ensure!(read(cluster, "back")? == data);
         Ok(())
+    })
+}
+
+#[test]
+fn a_corrupt_backup_does_not_stand_in_for_the_last_intact_one() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        json(cluster, "create data --to vault --name first")?;
+        let packs: PathBuf = cluster.dir().join("vault/packs");
+        let earlier: Vec<PathBuf> = files(&packs);
+        write(cluster, 0, "data", 0, &[7; 4096])?;
+        json(cluster, "create data --to vault --name second")?;
+        for pack in files(&packs).iter().filter(|pack| !earlier.contains(pack)) {
+            fs::write(pack, "x")?;
+        }
+        refused(backup(cluster, "verify vault/data@second"), 1, &["packs/"])?;
+        refused(
+            backup(cluster, "delete vault/data@first"),
+            6,
+            &["apart from corrupt", "--force"],
+        )?;
+        json(cluster, "delete vault/data@second").map(drop)
+    })
+}
+
+#[test]
+fn a_restored_volume_that_was_written_is_not_said_to_equal_its_backup() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        add_vault(cluster)?;
+        json(cluster, "create data --to vault")?;
+        ensure!(json(cluster, "restore vault/data new")?["was_attached"] == false);
+        write(cluster, 0, "new", 0, &[7; 4096])?;
+        ensure!(json(cluster, "restore vault/data new --keep-existing")?["was_attached"] == true);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_target_that_is_added_again_still_takes_sleeping_volumes() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        json(
+            cluster,
+            "target add near dir near --recovery-key-file key --allow-local-sleep",
+        )?;
+        json(cluster, "target add near dir near --recovery-key-file key")?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep data --to near")).map(drop)
     })
 }
 

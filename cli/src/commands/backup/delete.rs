@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Filter, IDLE_MAX, Repository};
+use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Filter, IDLE_MAX, Listed, Repository};
 
 use super::job::{Job, to_cli_error};
 use crate::error::{CliError, Kind};
@@ -11,7 +11,7 @@ use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::CollectedView;
 
-/// A deletion cannot be undone, and this one would leave a volume without any backup in the target.
+/// A deletion cannot be undone, and this one would leave a volume without any backup in the target, or without an intact one.
 fn refuse_last(repository: &Repository, meant: &[BackupId]) -> Result<(), CliError> {
     let volume: Option<&str> = meant.first().map(|id| id.volume.as_str());
     let all: Vec<Candidate> = repository
@@ -21,15 +21,27 @@ fn refuse_last(repository: &Repository, meant: &[BackupId]) -> Result<(), CliErr
     let readable = all
         .iter()
         .filter_map(|one| Some((&one.id, one.origin.as_ref()?.volume())));
-    let mut going = readable.clone().filter(|(id, _)| meant.contains(id));
-    let is_kept = |volume: (&str, u64)| readable.clone().any(|(id, own)| own == volume && !meant.contains(id));
-    going.find(|(_, volume)| !is_kept(*volume)).map_or(Ok(()), |(id, _)| {
-        Err(CliError::new(
+    let listed: Vec<Listed> = repository.list(volume).map_err(to_cli_error)?;
+    let is_good = |id: &BackupId| listed.iter().any(|one| one.id == *id && one.is_good());
+    for (id, volume) in readable.clone().filter(|(id, _)| meant.contains(id)) {
+        let staying = readable
+            .clone()
+            .filter(|(other, own)| *own == volume && !meant.contains(other));
+        let staying: Vec<&BackupId> = staying.map(|(other, _)| other).collect();
+        let rest: &str = if staying.is_empty() {
+            ""
+        } else if is_good(id) && !staying.into_iter().any(is_good) {
+            ", apart from corrupt or incomplete ones"
+        } else {
+            continue;
+        };
+        return Err(CliError::new(
             Kind::Refused,
-            format!("{id} is the last backup of its volume in this target"),
+            format!("{id} is the last backup of its volume in this target{rest}"),
             "make another one first, or add --force",
-        ))
-    })
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn delete(

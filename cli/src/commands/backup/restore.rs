@@ -77,6 +77,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         data_bytes: manifest.data_bytes(),
         cluster: manifest.subject.cluster,
         whole: !args.no_wait || is_whole(&volume),
+        was_attached: was_attached(&volume),
         lost: LackingView::all(&manifest.lost),
     })?;
     lost::refuse(lack, lost::RESTORED)

@@ -199,7 +199,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     warnings
         .iter()
         .for_each(|warning| remark(&format!("warning: {warning}")));
-    target.allows_local_sleep = args.allow_local_sleep;
+    target.allows_local_sleep = args.allow_local_sleep || known.is_some_and(|known| known.allows_local_sleep);
     job.targets.own.save(name, &target).map_err(to_cli_error)?;
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
