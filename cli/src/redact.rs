@@ -47,13 +47,17 @@ impl Redactor {
 
     /// `text` without those variables' values, and without the credentials and queries of its URLs.
     pub(crate) fn text(&self, text: &str) -> String {
-        let mut secrets: Vec<&str> = self.0.iter().flat_map(|value| value.lines()).map(str::trim).collect();
-        secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
+        let lines = self.0.iter().flat_map(|value| value.lines()).map(str::trim);
+        // Logs and JSON escape quotes and backslashes.
+        let mut secrets: Vec<String> = lines
+            .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
+            .flat_map(|secret| [secret.to_owned(), secret.replace('\\', r"\\").replace('"', "\\\"")])
+            .collect();
         // One may be part of another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         let text: String = secrets
             .iter()
-            .fold(text.to_owned(), |text, secret| text.replace(secret, REMOVED));
+            .fold(text.to_owned(), |text, secret| text.replace(secret.as_str(), REMOVED));
         let is_end = |next: char| next.is_whitespace() || "\"\\<>".contains(next);
         text.split_inclusive(is_end)
             .map(|piece| {
@@ -73,7 +77,7 @@ fn without_credentials(word: &str) -> String {
         .rsplit_once('@')
         .map_or_else(|| authority.to_owned(), |(_, host)| format!("{REMOVED}@{host}"));
     match path.split_once('?') {
-        Some((path, query)) if scheme.ends_with("http") || scheme.ends_with("https") => {
+        Some((path, query)) if scheme.to_ascii_lowercase().trim_end_matches('s').ends_with("http") => {
             let quote: &str = if query.ends_with('\'') { "'" } else { "" };
             format!("{scheme}://{host}{path}?{REMOVED}{quote}")
         }
@@ -105,6 +109,16 @@ mod tests {
     }
 
     #[test]
+    fn an_escaped_value_is_removed_too() {
+        let secret: &str = r#"pass"wo\rd"#;
+        let logged: String = json!({"value": secret}).to_string();
+        assert_eq!(
+            Redactor(vec![secret.to_owned()]).text(&logged),
+            r#"{"value":"REDACTED"}"#
+        );
+    }
+
+    #[test]
     fn urls_lose_their_credentials_and_nothing_else() {
         for (before, after) in [
             (
@@ -115,6 +129,7 @@ mod tests {
                 r#"{"url":"https://a.example/b?sig=x","n":1}"#,
                 r#"{"url":"https://a.example/b?REDACTED","n":1}"#,
             ),
+            ("HTTPS://a/b?sig=x", "HTTPS://a/b?REDACTED"),
             ("http://a/,http://u:p@b", "http://a/,http://REDACTED@b"),
             ("nbd+unix:///db@monday?socket=/s", "nbd+unix:///db@monday?socket=/s"),
         ] {
