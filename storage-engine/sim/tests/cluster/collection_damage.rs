@@ -33,6 +33,21 @@ fn a_block_is_not_replaced_for_read_errors_that_pass() {
     assert!(is_readable(&mut cluster, device, 1));
 }
 
+#[test]
+fn an_unreadable_block_is_kept_for_as_long_as_no_write_needs_its_segment() {
+    let (mut cluster, _, device) = sole_replica();
+    let unreadable: u64 = place(&cluster, 1);
+    cluster.nodes[0].disk.spoil(unreadable);
+    // Collection meets the block again and again, for over three hours.
+    for first in (8..408).step_by(2).cycle().take(1200) {
+        write(&mut cluster, device, first..first + 256);
+        cluster.run(Duration::from_secs(10));
+    }
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(310));
+    assert!(is_readable(&mut cluster, device, 1));
+}
+
 /// Each victim costs the space of its other blocks, and frees nothing until its last block has moved.
 #[test]
 fn a_bad_block_in_every_segment_does_not_stop_collection() {

@@ -9,9 +9,9 @@
 //! is taken only if all of it fits. So there is always a victim whose remainder can be moved.
 //!
 //! A read error may pass, and a placeholder would then have destroyed an intact block. So only time in which [control
-//! reads](super::control) succeed counts against an unreadable block. It is replaced:
-//! - after an hour;
-//! - after 30 s in which a write has waited, if other blocks of its segment can be read. That shows bad sectors, so in the next minute other
+//! reads](super::control) succeed counts against an unreadable block. It is replaced only after 30 s in which a write has waited:
+//! - once it has been unreadable for an hour;
+//! - or at once, if other blocks of its segment can be read. That shows bad sectors, so in the next minute other
 //!   segments get only a second. Otherwise a disk with many would stall its writers again for each of them.
 //!
 //! A segment of which nothing can be read gets its hour even if writes fail meanwhile. It may lie on a part of a compound device that is
@@ -55,7 +55,7 @@ pub(super) struct Patience {
     pub(super) is_short: bool,
     /// It replaces unreadable ones at once.
     pub(super) has_bad_sectors: bool,
-    /// It replaces those that have been unreadable for an hour.
+    /// It replaces those that have been unreadable for an hour, since writers have waited for too long.
     pub(super) has_failed_long: bool,
     /// It reads no live block unless the segment's control read succeeds.
     pub(super) is_probe: bool,
@@ -173,7 +173,8 @@ impl Unfinished {
             self.bad_sectors_at = Some(now);
         }
         let is_known: bool = self.bad_sectors_at.is_some_and(|at| now.since(at) <= STALL_MEMORY);
-        let has_failed_long: bool = failing >= READ_ERROR_TIMEOUT && errors.retries >= RETRIES_MIN;
+        let has_failed_long: bool =
+            self.late_at.is_some() && failing >= READ_ERROR_TIMEOUT && errors.retries >= RETRIES_MIN;
         Some(Patience {
             is_short,
             has_bad_sectors: is_short && is_known && is_partly_readable && failing >= BRIEF,
