@@ -1,10 +1,12 @@
 //! A tonic connector for the engines' control APIs.
 //!
 //! Engines of earlier releases, and engines without certificates, do not speak TLS. A client with a certificate falls back to plaintext
-//! only where that exposes nothing: on loopback, or on a network that is declared trusted. A client without one always uses plaintext.
+//! only where that exposes nothing: on a network that is declared trusted, or to a loopback port of root or of its own user. Any other user
+//! could have taken the port of an engine that is down. A client without a certificate always uses plaintext.
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -55,13 +57,13 @@ impl Connector {
         let Some(credentials) = self.credentials else {
             return Ok(TokioIo::new(Either::Left(stream)));
         };
-        let may_be_plain = self.is_closed_network || stream.peer_addr()?.ip().is_loopback();
+        let peer: SocketAddr = stream.peer_addr()?;
         let connector = TlsConnector::from(credentials.current().client.clone());
         match connector.connect(any_engine(), stream).await {
             Ok(stream) => Ok(TokioIo::new(Either::Right(Box::new(stream)))),
             Err(error) if speaks_plainly(&error) => {
-                if may_be_plain {
-                    return Ok(TokioIo::new(Either::Left(dial(&host, port).await?)));
+                if self.is_closed_network || is_trusted_neighbour(peer) {
+                    return Ok(TokioIo::new(Either::Left(dial(&peer.ip().to_string(), port).await?)));
                 }
                 let reason = "it does not speak TLS: it has no [tls] section, or is of an earlier release";
                 Err(io::Error::other(reason))
@@ -69,6 +71,17 @@ impl Connector {
             Err(error) => Err(dates::dated(error)),
         }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn is_trusted_neighbour(peer: SocketAddr) -> bool {
+    peer.ip().is_loopback() && crate::local_sockets::has_trusted_listener(peer)
+}
+
+/// Engines run only on Linux.
+#[cfg(not(target_os = "linux"))]
+const fn is_trusted_neighbour(_peer: SocketAddr) -> bool {
+    false
 }
 
 async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {

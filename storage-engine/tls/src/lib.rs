@@ -20,6 +20,8 @@ mod dial;
 mod enrol;
 #[cfg(feature = "connections")]
 mod identity;
+#[cfg(all(feature = "connections", target_os = "linux"))]
+pub mod local_sockets;
 pub mod pem;
 pub mod private;
 #[cfg(feature = "connections")]

@@ -61,7 +61,15 @@ async fn knock(
     asker: Option<Credentials>,
     plain: PlainFrom,
 ) -> (Result<Option<Identity>, String>, Result<(), String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    knock_at(TcpListener::bind("127.0.0.1:0").await.unwrap(), engine, asker, plain).await
+}
+
+async fn knock_at(
+    listener: TcpListener,
+    engine: Option<&Credentials>,
+    asker: Option<Credentials>,
+    plain: PlainFrom,
+) -> (Result<Option<Identity>, String>, Result<(), String>) {
     let address = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
     let serve = async {
         // One that finds no TLS asks again without.
@@ -114,6 +122,21 @@ async fn whoever_has_none_that_counts_gets_nowhere() {
     for asker in [None, Some(expired), Some(other), Some(stranger)] {
         let (known, answer) = knock(Some(&engine), asker, PlainFrom::Nobody).await;
         assert!(known.is_err() && answer.is_err(), "{known:?} {answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_with_a_certificate_sends_no_plaintext_to_another_user_s_port() {
+    if !nix::unistd::geteuid().is_root() {
+        return cairn_skip::skip("only root can give a socket to another user");
+    }
+    let (files, authority) = (Certificates::new(), authority());
+    for (user, is_sent) in [(0, true), (65534, false)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        std::os::unix::fs::fchown(&listener, Some(user), None).unwrap();
+        let alice = load(&files.issue(&authority, ALICE, 1));
+        let (_, answer) = knock_at(listener, None, Some(alice), PlainFrom::ThisMachine).await;
+        assert_eq!(answer.is_ok(), is_sent, "{user}: {answer:?}");
     }
 }
 

@@ -1,34 +1,16 @@
 //! Which processes of this machine may connect over TCP without a certificate: those of root and of the engine's own user. Both can read
 //! the engine's keys and disks anyway. Any other user needs the same certificate as a remote client.
 //!
-//! TCP carries no credentials, so the kernel is asked who owns the other end of the connection (`sock_diag(7)`). Three of its answers
-//! must not be believed:
-//! - A socket that its process has closed has no inode, and is reported as root's.
-//! - If the connection is gone, a listener on the client's port is reported instead.
-//! - After a reset, another process may have the client's port. So this end must still be connected after the answer.
+//! The kernel [says](cairn_tls::local_sockets) who owns the other end of the connection. After a reset, another process may have the
+//! client's port. So this end must still be connected after the answer.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Once;
 
-use bytes::{Buf as _, BufMut as _};
 use cairn_tls::PlainFrom;
-use nix::libc::{AF_INET, AF_INET6, ENOENT, IPPROTO_TCP};
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
+use cairn_tls::local_sockets::{client_owner, is_trusted};
 use nix::unistd::Uid;
 use tokio::net::TcpStream;
-
-/// Of `linux/netlink.h` and `linux/sock_diag.h`.
-const NLMSG_ERROR: u16 = 2;
-const NLM_F_REQUEST: u16 = 1;
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const HEADER_BYTES: usize = 16;
-/// A header and an `inet_diag_req_v2`.
-const REQUEST_BYTES: u32 = 72;
-/// Where an `inet_diag_msg` has its user, which the inode follows.
-const UID_OFFSET: usize = 64;
-const TCP_LISTEN: u8 = 10;
 
 /// Who may be at the other end of `stream` without a certificate, if the configuration says `configured`.
 pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom {
@@ -38,12 +20,12 @@ pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom
     }
     let ends = stream.peer_addr().and_then(|peer| Ok((peer, stream.local_addr()?)));
     let user: io::Result<Option<Uid>> = match ends {
-        Ok((peer, own)) if configured.takes_at(peer, own) => owner(peer, own),
+        Ok((peer, own)) if configured.takes_at(peer, own) => client_owner(peer, own),
         _ => Ok(None),
     };
     match user {
         _ if stream.peer_addr().is_err() => {}
-        Ok(Some(user)) if user.is_root() || user == Uid::effective() => return configured,
+        Ok(Some(user)) if is_trusted(user) => return configured,
         Ok(_) => {}
         Err(error) => {
             WARNING.call_once(|| tracing::warn!(%error, "cannot identify a local client, so it needs a certificate"));
@@ -55,63 +37,6 @@ pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom
 /// Whether root or the engine's own user is at the other end of `stream`.
 pub(crate) fn is_own_user(stream: &TcpStream) -> bool {
     plain_from(PlainFrom::ThisMachine, stream) == PlainFrom::ThisMachine
-}
-
-/// The user whose open socket of this machine is connected from `from` to `to`.
-fn owner(from: SocketAddr, to: SocketAddr) -> io::Result<Option<Uid>> {
-    // The kernel answers before `send` returns, so nothing waits.
-    let flags: SockFlag = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let kernel: OwnedFd = socket(
-        AddressFamily::Netlink,
-        SockType::Datagram,
-        flags,
-        SockProtocol::NetlinkSockDiag,
-    )?;
-    send(kernel.as_raw_fd(), &request(from, to)?, MsgFlags::empty())?;
-    let mut answer: [u8; 1024] = [0; 1024];
-    recv(kernel.as_raw_fd(), &mut answer, MsgFlags::empty())?;
-    let (header, mut body): (&[u8], &[u8]) = answer.split_at(HEADER_BYTES);
-    if (&header[4..]).get_u16_ne() == NLMSG_ERROR {
-        // A kernel without the module answers as if there were no such socket.
-        return match -body.get_i32_ne() {
-            ENOENT => Err(io::Error::other(
-                "the socket was not found: is the module tcp_diag available?",
-            )),
-            error => Err(io::Error::from_raw_os_error(error)),
-        };
-    }
-    let state: u8 = body[1];
-    body.advance(UID_OFFSET);
-    let (uid, inode): (u32, u32) = (body.get_u32_ne(), body.get_u32_ne());
-    Ok((inode != 0 && state != TCP_LISTEN).then_some(Uid::from_raw(uid)))
-}
-
-fn request(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
-    let byte = |number: i32| u8::try_from(number).map_err(io::Error::other);
-    let is_v4: bool = from.ip().to_canonical().is_ipv4();
-    let mut request: Vec<u8> = Vec::new();
-    request.put_u32_ne(REQUEST_BYTES);
-    request.put_u16_ne(SOCK_DIAG_BY_FAMILY);
-    request.put_u16_ne(NLM_F_REQUEST);
-    request.put_bytes(0, 8);
-    request.put_slice(&[byte(if is_v4 { AF_INET } else { AF_INET6 })?, byte(IPPROTO_TCP)?, 0, 0]);
-    // In any state.
-    request.put_u32_ne(u32::MAX);
-    request.put_u16(from.port());
-    request.put_u16(to.port());
-    for address in [from, to] {
-        match address.ip().to_canonical() {
-            IpAddr::V4(address) => request.put_u128(u128::from(address.to_bits()) << 96),
-            IpAddr::V6(address) => request.put_u128(address.to_bits()),
-        }
-    }
-    request.put_u32_ne(match from {
-        SocketAddr::V4(_) => 0,
-        SocketAddr::V6(address) => address.scope_id(),
-    });
-    // With any cookie.
-    request.put_u64_ne(u64::MAX);
-    Ok(request)
 }
 
 #[cfg(test)]
@@ -132,12 +57,5 @@ mod tests {
         server.readable().await.unwrap();
         assert_eq!(plain_from(PlainFrom::ThisMachine, &server), PlainFrom::Nobody);
         assert_eq!(plain_from(PlainFrom::Everybody, &server), PlainFrom::Everybody);
-    }
-
-    #[test]
-    fn a_listener_on_the_client_s_port_is_not_the_client() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let found = owner(listener.local_addr().unwrap(), "127.0.0.1:1".parse().unwrap());
-        assert_eq!(found.unwrap(), None);
     }
 }
