@@ -24,6 +24,15 @@ pub(crate) fn unexpanded(why: &str) -> VolumeHealthEntry {
     }
 }
 
+/// Only the volume's node knows of this.
+pub(crate) fn turned_read_only() -> VolumeHealthEntry {
+    VolumeHealthEntry {
+        status: VolumeHealthErrorType::Degraded.into(),
+        reason: "FilesystemReadOnly".to_owned(),
+        message: "its filesystem has turned read-only after an error, which the node's kernel log shows".to_owned(),
+    }
+}
+
 /// What only a snapshot has lost is nothing to a pod.
 fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
     let lost: &api::LostBlocks = volume.lost.as_ref()?;

@@ -31,6 +31,12 @@ impl Mount {
     pub(crate) fn is_read_only(&self) -> bool {
         self.options.iter().any(|option| option == "ro")
     }
+
+    /// Whether it was mounted for writing, and its filesystem has turned read-only. Recent kernels keep `rw` for such an ext4.
+    pub(crate) fn has_turned_read_only(&self) -> bool {
+        let is_sign = |option: &String| ["ro", "emergency_ro"].contains(&option.as_str());
+        !self.is_read_only() && self.filesystem_options.iter().any(is_sign)
+    }
 }
 
 /// What is mounted at `path`, on top.
@@ -49,18 +55,18 @@ pub(crate) fn of_device(numbers: (u64, u64), device: &Path) -> io::Result<Vec<Pa
     Ok(shown.map(|mount| mount.point).collect())
 }
 
-/// Where a device's filesystem was mounted first, as a whole and to be written.
-pub(crate) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
+/// The first mount of a device's filesystem as a whole.
+pub(crate) fn first<'a>(table: &'a [Mount], device: &Path) -> Option<&'a Mount> {
     let numbers: (u64, u64) = device_numbers(device).ok()?;
-    let first: &Mount = table
+    table
         .iter()
-        .find(|mount| mount.device == numbers && mount.root == Path::new("/"))?;
-    let is_read_only: bool = first
-        .options
-        .iter()
-        .chain(&first.filesystem_options)
-        .any(|option| option == "ro");
-    (!is_read_only).then(|| first.point.clone())
+        .find(|mount| mount.device == numbers && mount.root == Path::new("/"))
+}
+
+/// Where that is, if it can be written.
+pub(crate) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
+    let mount: &Mount = first(table, device)?;
+    (!mount.is_read_only() && !mount.has_turned_read_only()).then(|| mount.point.clone())
 }
 
 pub(crate) fn all() -> io::Result<Vec<Mount>> {
@@ -171,6 +177,19 @@ mod tests {
     const TABLE: &str = "22 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
         40 22 7:3 / /mnt/a\\040b rw,nosuid shared:5 master:2 - ext4 /dev/loop3 rw\n\
         41 40 7:4 / /mnt/a\\040b ro - xfs /dev/loop4 ro\n";
+
+    #[test]
+    fn a_filesystem_that_has_turned_read_only_differs_from_one_that_was_mounted_so() {
+        for (of_mount, of_filesystem, expected) in [
+            ("rw", "rw,errors=remount-ro", false),
+            ("ro", "ro,errors=remount-ro", false),
+            ("rw", "ro,errors=remount-ro", true),
+            ("rw", "rw,errors=remount-ro,emergency_ro", true),
+        ] {
+            let line = format!("40 22 7:3 / /mnt {of_mount} - ext4 /dev/loop3 {of_filesystem}");
+            assert_eq!(parse(&line)[0].has_turned_read_only(), expected, "{line}");
+        }
+    }
 
     #[test]
     fn a_table_is_read() {

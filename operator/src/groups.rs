@@ -3,10 +3,13 @@
 //! An application may order its writes across all PVCs of its pod, as a database does with its data and its log. So those are one group,
 //! and pods that share a PVC join their groups. PVCs that no pod uses stay with those that they were last taken with, since their pod
 //! may start between two of them.
+//!
+//! A generic ephemeral volume is in no group, since no later pod relies on it. Each new pod would otherwise have the whole group backed up
+//! again, and so push its earlier backups out.
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 
@@ -22,14 +25,20 @@ pub(crate) async fn pods(client: &Client, namespace: &str) -> kube::Result<Vec<P
     Ok(Api::namespaced(client.clone(), namespace).list(&live).await?.items)
 }
 
+fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
+}
+
+fn names(pod: &Pod, claim: &str) -> bool {
+    let mut sources = volumes(pod).filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    sources.any(|source| source.claim_name == claim)
+}
+
+/// Whether the pod names the PVC, or has it as a generic ephemeral volume.
 pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
-    pod.spec
-        .iter()
-        .flat_map(|spec| spec.volumes.iter().flatten())
-        .any(|volume| match &volume.persistent_volume_claim {
-            Some(source) => source.claim_name == claim,
-            None => volume.ephemeral.is_some() && claim == format!("{}-{}", pod.name_any(), volume.name),
-        })
+    let is_ephemeral =
+        |volume: &Volume| volume.ephemeral.is_some() && claim == format!("{}-{}", pod.name_any(), volume.name);
+    names(pod, claim) || volumes(pod).any(is_ephemeral)
 }
 
 /// Unites the sets that overlap.
@@ -53,7 +62,7 @@ pub(crate) fn split<'a, T>(
     name: impl Fn(&T) -> &str,
 ) -> Vec<Vec<&'a T>> {
     let places = || 0..claims.len();
-    let of_pod = |pod: &Pod| places().filter(|place| uses(pod, name(&claims[*place]))).collect();
+    let of_pod = |pod: &Pod| places().filter(|place| names(pod, name(&claims[*place]))).collect();
     let mut links: Vec<Set> = pods.iter().map(of_pod).collect();
     let users: Vec<usize> = places()
         .map(|place| links.iter().filter(|own| own.contains(&place)).count())
@@ -97,6 +106,16 @@ mod tests {
             claim
         });
         assert_eq!(found, [vec![&"c"], vec![&"a", &"b"]]);
+    }
+
+    #[test]
+    fn an_ephemeral_volume_is_in_no_group() {
+        let volumes =
+            json!([{"name": "tmp", "ephemeral": {}}, {"name": "a", "persistentVolumeClaim": {"claimName": "a"}}]);
+        let pod = json!({"metadata": {"name": "job"}, "spec": {"containers": [], "volumes": volumes}});
+        let pods: [Pod; 1] = [serde_json::from_value(pod).unwrap()];
+        assert!(uses(&pods[0], "job-tmp"), "the pod's hooks are for it, too");
+        assert_eq!(split(&pods, &[], &["a", "job-tmp"], |claim| claim).len(), 2);
     }
 
     #[test]

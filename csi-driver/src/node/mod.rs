@@ -28,6 +28,7 @@ use crate::device::Devices;
 use crate::engine::Engines;
 use crate::identity;
 use crate::kubelet;
+use crate::mounts::{self, Mount};
 use crate::names;
 use crate::protocol::csi;
 use crate::protocol::csi::node_get_storage_health_response::StorageBackendHealth;
@@ -347,6 +348,11 @@ impl Node for NodeService {
         health
             .health_statuses
             .extend(failure.as_deref().map(condition::unexpanded));
+        if let Some(device) = self.devices.serving(&name).await
+            && mounts::first(&mounts::all()?, &device).is_some_and(Mount::has_turned_read_only)
+        {
+            health.health_statuses.push(condition::turned_read_only());
+        }
         Ok(Response::new(csi::NodeGetVolumeHealthResponse {
             volume_health: Some(health),
         }))

@@ -91,12 +91,17 @@ pub(super) async fn stage(
 }
 
 impl Staging<'_> {
-    async fn open(self, role: Role) -> Result<Device, Status> {
-        self.devices.begin(self.volume, self.path)?;
-        // The kernel caches a filesystem's metadata, and would mix that with what a writer has changed since.
+    /// The kernel caches a filesystem's metadata, and would mix that with what a writer has changed since.
+    async fn protect_reader(self, role: Role) -> Result<(), Status> {
         if role == Role::Reader && self.has_filesystem {
             self.devices.claim(self.volume).exclude_writers(REPLAY_TIME_MAX).await?;
         }
+        Ok(())
+    }
+
+    async fn open(self, role: Role) -> Result<Device, Status> {
+        self.devices.begin(self.volume, self.path)?;
+        self.protect_reader(role).await?;
         self.devices.open(self.volume, role, self.sector_size).await
     }
 
@@ -105,7 +110,11 @@ impl Staging<'_> {
             devices, volume, path, ..
         } = self;
         let mut device = match devices.find(volume).await? {
-            Some(device) if !device.is_fenced && device.role == wanted.role() => device,
+            Some(device) if !device.is_fenced && device.role == wanted.role() => {
+                // A reader's device outlives a forced detachment, and may be from a release that kept nobody out.
+                self.protect_reader(device.role).await?;
+                device
+            }
             Some(device) if !device.is_fenced && is_shown(&device.path, path)? => {
                 let access = match device.role {
                     Role::Reader => "read-only",

@@ -75,9 +75,10 @@ async fn wait_until(deadline: Instant, work: impl Future<Output = Result<()>> + 
         .map_or(Ok(()), |ended| ended?)
 }
 
-/// The names and ids of its running containers.
+/// The names and ids of its running containers. A pod that was failed without its kubelet, as on a lost node, still lists some.
 fn containers(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
     let all = (pod.status.iter())
+        .filter(|status| !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
         .flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses))
         .flatten();
     all.filter_map(|own| {

@@ -163,6 +163,8 @@ async fn a_hook_that_cannot_run_has_failed() {
     let (hooks, world) = hooks("[]", "fail").await;
     world.lock().unwrap().pods[0]["status"]["containerStatuses"][0]["name"] = json!("writer");
     assert!(failure(&hooks).await.contains("container db is not running"));
+    world.lock().unwrap().pods[0]["status"]["phase"] = json!("Failed");
+    assert_eq!(failure(&hooks).await, "", "that pod has ended");
     world.lock().unwrap().pods[0]["status"] = json!({});
     assert_eq!(failure(&hooks).await, "", "nothing in that pod writes");
 }

@@ -19,7 +19,7 @@ use crate::lost_snapshots::Existing;
 
 /// The label by which a schedule knows its snapshots.
 pub(super) const LABEL: &str = "cairn.storage/schedule";
-/// The label with the name of the group snapshot that a snapshot belongs to.
+/// The label whose value the members of one group snapshot share.
 pub(super) const INSTANT: &str = "cairn.storage/instant";
 pub(super) const HOOKS: &str = "cairn.storage/hooks";
 /// What Kubernetes writes at a claim for which a driver has made the volume.

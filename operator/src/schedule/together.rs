@@ -69,6 +69,11 @@ fn content_name(snapshot: &str, volume: &str) -> String {
     format!("{snapshot}-{}", hash(volume))
 }
 
+/// The value of [`INSTANT`]. The name alone will not do: groups that are taken in the same second share it.
+fn instant(snapshot: &str, members: &[Member<'_>]) -> String {
+    content_name(snapshot, &members[0].volume)
+}
+
 impl<'a> Together<'a> {
     /// `None` for a single PVC whose class makes backups, which is left to the snapshotter.
     pub(super) async fn new(
@@ -168,7 +173,7 @@ impl<'a> Together<'a> {
             let snapshot: Value = json!({
                 "apiVersion": version, "kind": "VolumeSnapshot",
                 "metadata": {
-                    "name": name, "labels": {LABEL: schedule, INSTANT: self.name},
+                    "name": name, "labels": {LABEL: schedule, INSTANT: instant(&self.name, &self.members)},
                     "annotations": {SOURCE_CLAIM: claim.name, HOOKS: "succeeded"},
                 },
                 "spec": {"volumeSnapshotClassName": class, "source": {"volumeSnapshotContentName": content_name}},
@@ -233,6 +238,25 @@ impl<'a> Together<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_of_the_same_second_have_different_instants_that_fit_a_label() {
+        let claim = Claim {
+            name: String::new(),
+            uid: String::new(),
+            since: Timestamp::UNIX_EPOCH,
+        };
+        let name = format!("{SCHEDULE_PREFIX}{}-1800000000", hash("uid"));
+        let [one, other] = ["a", "b"].map(|volume| {
+            let member = Member {
+                claim: &claim,
+                volume: volume.to_owned(),
+                volume_mode: None,
+            };
+            instant(&name, &[member])
+        });
+        assert!(one != other && one.len() <= 63, "{one}");
+    }
 
     #[test]
     fn no_parameter_of_a_class_is_ignored() {

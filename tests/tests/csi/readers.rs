@@ -62,6 +62,10 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
         ensure!(refusal.contains("is attached for writing"), "{refusal}");
         cluster.json(&["volume", "detach", "copy", "--force"])?;
         pods[0].start()?;
+        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        pods[0].start()?;
+        let refusal = attach().run()?.text();
+        ensure!(refusal.contains("is mounted read-only on"), "staged again: {refusal}");
         pods[0].stop()
     })
 }

@@ -228,7 +228,7 @@ impl Servers {
                 &path,
                 &wanted,
                 &spec.mkfs_options,
-                Some(spec.sector_size),
+                spec.sector_size(),
             )
             .await
         };

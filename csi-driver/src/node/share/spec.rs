@@ -51,7 +51,7 @@ pub(super) struct Spec {
     pub(super) filesystem: String,
     pub(super) flags: Vec<String>,
     pub(super) mkfs_options: String,
-    pub(super) sector_size: SectorSize,
+    sector_size: SectorSize,
 }
 
 impl Spec {
@@ -92,6 +92,12 @@ impl Spec {
         Ok((spec, client))
     }
 
+    /// `None` for the volume's own. Nodes of every release send the default in place of a missing size, and a filesystem that was made for
+    /// the default also mounts on smaller sectors.
+    pub(super) fn sector_size(&self) -> Option<SectorSize> {
+        (self.sector_size != SectorSize::default()).then_some(self.sector_size)
+    }
+
     /// NFS clients assume that a change of a directory is durable when it is acknowledged.
     pub(super) fn access(&self) -> Result<Access, Status> {
         let unknown = || Status::invalid_argument(format!("unsupported filesystem '{}'", self.filesystem));
@@ -112,6 +118,14 @@ mod tests {
             flags: vec![flags.to_owned()],
         };
         Spec::new("v", &access, &HashMap::new())
+    }
+
+    #[test]
+    fn a_context_without_a_sector_size_leaves_it_to_the_volume() {
+        let (mut spec, _) = with("noatime").unwrap();
+        assert_eq!(spec.sector_size(), None);
+        spec.sector_size = SectorSize::Small;
+        assert_eq!(spec.sector_size(), Some(SectorSize::Small));
     }
 
     #[test]
