@@ -4,7 +4,7 @@
 //! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
 //!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
 //!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: [`VOLUMES_MAX`] and [`SNAPSHOTS_EACH_MAX`].
+//! - **The catalogue's limits**: [`VOLUMES_MAX`], [`SNAPSHOTS_EACH_MAX`], and a new snapshot that has no other place ([`displaced`]).
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
@@ -29,15 +29,17 @@ use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::SNAPSHOTS_MAX;
 use cairn_core::event::Member;
 
-use crate::VolumeKey;
 use crate::catalogue::Catalogue;
+use crate::change::{Change, Refusal, carry_out};
 use crate::commands::bin::shed;
+use crate::commands::deletion::is_needed;
 use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
+use crate::{Command, VolumeKey, decide};
 
 /// Each costs as much as an idle volume.
 pub const VOLUMES_MAX: usize = 2000;
-/// Of a volume that is in use. As many of its snapshots' places are kept free.
+/// Of a volume that is in use.
 pub const SNAPSHOTS_EACH_MAX: usize = 100;
 /// An entry must also have looked expired for this part of its time, on a monotonic clock.
 const GRACE_PART: u64 = 24;
@@ -72,21 +74,56 @@ impl Expiry {
     }
 }
 
-/// Whether the bin could hold one of a volume's snapshots that is not in it yet.
-pub fn takes_snapshot(catalogue: &Catalogue, group: GroupId) -> bool {
-    snapshots_max(catalogue, group, 1) > 0
+/// The snapshots that have to be gone before a command can take new ones. There are none if it would be refused all the same.
+pub fn displaced<'a>(catalogue: &'a Catalogue, command: &Command) -> Vec<&'a SnapshotRecord> {
+    if !matches!(decide(catalogue, command), Err(Refusal::Precondition(_))) {
+        return Vec::new();
+    }
+    let mut leaving: Vec<&SnapshotRecord> = catalogue
+        .volumes
+        .values()
+        .filter(|volume| catalogue.snapshots_of(volume.group).count() >= SNAPSHOTS_MAX)
+        .filter_map(|volume| next_to_leave(catalogue, volume.group))
+        .collect();
+    if leaving.is_empty() {
+        return leaving;
+    }
+    let changes: Vec<Change> = decide(&without(catalogue, &leaving), command)
+        .map(|(_, changes)| changes)
+        .unwrap_or_default();
+    leaving.retain(|old| {
+        changes
+            .iter()
+            .any(|change| matches!(change, Change::Snapshot(new) if new.group == old.group))
+    });
+    leaving
 }
 
-/// How many of a volume's snapshots the bin may hold, once `leaving` of the others are gone.
-fn snapshots_max(catalogue: &Catalogue, group: GroupId, leaving: usize) -> usize {
-    // Those that are being deleted do not count: otherwise each purge would cause the next.
-    let stays = |own: &&SnapshotRecord| own.binned.is_none() && own.phase != SnapshotPhase::Deleting;
-    let others: usize = catalogue.snapshots_of(group).filter(stays).count();
+/// A snapshot that is being deleted already, or else the oldest in the bin whose place no clone keeps.
+fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecord> {
+    let is_leaving = |own: &SnapshotRecord| own.phase == SnapshotPhase::Deleting;
+    catalogue
+        .snapshots_of(group)
+        .filter(|own| is_leaving(own) || (own.binned.is_some() && !is_needed(catalogue, group, own.id)))
+        .min_by_key(|own| (!is_leaving(own), own.binned))
+}
+
+/// The catalogue as it is once these snapshots are gone.
+pub fn without(catalogue: &Catalogue, snapshots: &[&SnapshotRecord]) -> Catalogue {
+    let changes: Vec<Change> = snapshots
+        .iter()
+        .map(|own| Change::ForgetSnapshot(own.group, own.id))
+        .collect();
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, &changes);
+    after
+}
+
+/// How many of a volume's snapshots the bin may hold.
+fn snapshots_max(catalogue: &Catalogue, group: GroupId) -> usize {
     match catalogue.volumes.get(&group) {
         Some(volume) if volume.hidden => SNAPSHOTS_MAX,
-        _ => (SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX + leaving)
-            .saturating_sub(others)
-            .min(SNAPSHOTS_EACH_MAX),
+        _ => SNAPSHOTS_EACH_MAX,
     }
 }
 
@@ -101,7 +138,7 @@ fn overflow(catalogue: &Catalogue) -> impl Iterator<Item = (Binned, Item)> {
     let oldest = snapshots.into_iter().rev().filter(move |(_, item)| {
         let left: &mut usize = places
             .entry(item.group)
-            .or_insert_with(|| snapshots_max(catalogue, item.group, 0));
+            .or_insert_with(|| snapshots_max(catalogue, item.group));
         std::mem::replace(left, left.saturating_sub(1)) == 0
     });
     oldest.chain(evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess))

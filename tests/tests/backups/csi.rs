@@ -197,8 +197,6 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
             .then_some(())
             .context("it is not")
     })?;
-    let refusal: String = cluster.run(&["volume", "delete", "broken", "--force"])?.stderr;
-    ensure!(refusal.contains("could not be undone: add --now"), "{refusal}");
     cluster.json(&["volume", "delete", "broken", "--force", "--now"])?;
     await_no_hold(cluster)?;
     let delete = csi::DeleteSnapshotRequest {

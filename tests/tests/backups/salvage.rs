@@ -5,13 +5,14 @@ use std::process::Child;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::Ran;
+use cairn_tests::nbd::Client;
 use cairn_tests::s3::{self, Server};
 use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{MIB, add_vault, await_volume, json, noisy, read, typed};
+use crate::user::{MIB, add_vault, alone, await_volume, json, noisy, read, typed};
 
 #[test]
 fn a_restore_starts_over_after_a_salvage() -> Result<()> {
@@ -150,6 +151,27 @@ fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()>
             ensure!(holds(cluster)? == 0);
             Ok(())
         })
+    })
+}
+
+#[test]
+fn an_unfinished_restore_keeps_its_writes_and_its_hold_in_the_bin() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        add_vault(cluster)?;
+        let mut data: Vec<u8> = noisy(cluster, "data", MIB)?;
+        json(cluster, "create data --to vault")?;
+        json(cluster, "restore vault/data new --no-wait")?;
+        let mut client = Client::connect(&cluster.engines[0].nbd_unix(), "new")?;
+        client.write(0, &[7; 4096])?;
+        client.disconnect()?;
+        data[..4096].fill(7);
+        typed(cluster, "volume delete new --force")?;
+        let collected: Value = json(cluster, "collect vault")?;
+        ensure!(collected["holds"].as_array().map(Vec::len) == Some(1), "{collected}");
+        typed(cluster, "volume undelete new")?;
+        json(cluster, "restore vault/data new --keep-existing")?;
+        ensure!(read(cluster, "new")? == data);
+        Ok(())
     })
 }
 

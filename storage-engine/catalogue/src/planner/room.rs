@@ -72,7 +72,8 @@ fn unfilled(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord) ->
     };
     let all: u64 = match volume.reads_from().and_then(|source| catalogue.volumes.get(&source)) {
         Some(source) => inherited_bytes(catalogue, seen, source, origin.name.contains('@')),
-        None if volume.policy.tier.is_asleep => 0,
+        // No worker fills a volume that sleeps or is in the bin.
+        None if volume.policy.tier.is_asleep || volume.hidden => 0,
         None => volume.policy.restore_bytes,
     };
     all.min(origin.size_bytes)

@@ -7,7 +7,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict, takes_snapshot};
+use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, displaced, evict};
 use crate::commands::deletion::is_needed;
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
 use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
@@ -118,42 +118,57 @@ fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
 }
 
 #[test]
-fn a_purged_snapshot_that_is_not_gone_yet_pushes_no_other_out() {
+fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
     let mut catalogue: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
-    for number in 0..=SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX {
-        let snapshot: Option<SnapshotId> = Some(add_snapshot(&mut catalogue, group, &format!("s{number}")));
+    let other: GroupId = add_volume(&mut catalogue, "b", 4096, &[1]);
+    let create = |group: GroupId, name: &str| {
+        Command::Snapshot(SnapshotCommand::Create {
+            group,
+            name: name.to_owned(),
+            created_unix_s: 0,
+        })
+    };
+    let gives_way = |catalogue: &Catalogue, group: GroupId, name: &str| -> Vec<SnapshotId> {
+        displaced(catalogue, &create(group, name))
+            .iter()
+            .map(|own| own.id)
+            .collect()
+    };
+    let ids: Vec<SnapshotId> = (1..SNAPSHOTS_MAX)
+        .map(|number| add_snapshot(&mut catalogue, group, &format!("s{number}")))
+        .collect();
+    let item = |index: usize| Item {
+        group,
+        snapshot: Some(ids[index]),
+    };
+    for (index, deleted_unix_s) in [(7, 1), (3, 2)] {
         let command: UndoCommand = UndoCommand::Bin {
-            item: Item { group, snapshot },
+            item: item(index),
             binned: Binned {
-                deleted_unix_s: 0,
+                deleted_unix_s,
                 until_unix_s: 2400,
             },
             with_snapshots: None,
         };
-        if number < SNAPSHOTS_EACH_MAX {
-            run(&mut catalogue, &Command::Undo(command)).unwrap();
-        }
+        run(&mut catalogue, &Command::Undo(command)).unwrap();
     }
-    let due = |catalogue: &Catalogue| Expiry::default().due(catalogue, 0, Duration::ZERO);
-    let [(_, item)] = due(&catalogue)[..] else {
-        panic!("not exactly one is due")
+    assert_eq!(gives_way(&catalogue, group, "last"), []);
+    add_snapshot(&mut catalogue, group, "last");
+    assert_eq!(Expiry::default().due(&catalogue, 0, Duration::ZERO), []);
+    assert_eq!(gives_way(&catalogue, group, "last"), [], "it is there already");
+    assert_eq!(gives_way(&catalogue, other, "new"), []);
+    assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]]);
+    run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item(7), 1))).unwrap();
+    assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]], "it pushes no other out");
+    let gone: SnapshotCommand = SnapshotCommand::Report {
+        group,
+        snapshot: ids[7],
+        made: None,
     };
-    run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item, 0))).unwrap();
-    assert_eq!(due(&catalogue), []);
-}
-
-#[test]
-fn a_snapshot_that_is_deleted_does_not_take_its_own_place_in_the_bin() {
-    let mut catalogue: Catalogue = sample(3);
-    let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
-    for count in 1..=SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX + 1 {
-        add_snapshot(&mut catalogue, group, &format!("s{count}"));
-        assert_eq!(
-            takes_snapshot(&catalogue, group),
-            count <= SNAPSHOTS_MAX - SNAPSHOTS_EACH_MAX
-        );
-    }
+    run(&mut catalogue, &Command::Snapshot(gone)).unwrap();
+    add_snapshot(&mut catalogue, group, "new");
+    assert_eq!(catalogue.bin().len(), 1);
 }
 
 /// A bin with one volume for each of these tenants, deleted in this order.

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use cairn_api::ids::LogIndex;
+use cairn_catalogue::bin::{displaced, without};
 use cairn_catalogue::observation::Observation;
-use cairn_catalogue::{Catalogue, Command, Outcome, carry_out, decide};
+use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotRecord, carry_out, decide};
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
@@ -42,6 +43,10 @@ impl Trial {
     }
 
     pub(super) fn run(&mut self, command: &Command) -> Result<Outcome, Status> {
+        let leaving: Vec<&SnapshotRecord> = displaced(&self.0, command);
+        if !leaving.is_empty() {
+            self.0 = without(&self.0, &leaving);
+        }
         let (outcome, changes) = decide(&self.0, command).map_err(route::refuse)?;
         let applied: LogIndex = self.0.applied;
         carry_out(&mut self.0, applied, &changes);

@@ -11,7 +11,7 @@ use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
-use cairn_api::state::{Content, Operation};
+use cairn_api::state::Operation;
 use cairn_catalogue::limits::check_new_name;
 use cairn_catalogue::{
     Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeKey, VolumeRecord, decide,
@@ -29,11 +29,9 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, route, standing, volume_state};
 use crate::state::Engine;
 
-/// A creation or a restore could not be completed in the bin.
+/// A creation could not be completed in the bin. A restore keeps the pin on its backup there, and a worker resumes it after an undeletion.
 fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, seconds: u64) -> Option<Binned> {
     let now: u64 = now_unix_s();
-    // The backup of a volume that sleeps or wakes stays for as long as the volume is in the bin.
-    let is_complete: bool = volume_state::of(catalogue, volume, &Survey::default()).content != Content::Restoring;
     // The catalogue undeletes a snapshot with its volume if their times are equal, so separate deletions must differ.
     let others = catalogue
         .bin_of(volume.group)
@@ -45,7 +43,7 @@ fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, sec
             until_unix_s,
         })
         .find(|binned| !taken.contains(binned))
-        .filter(|_| seconds > 0 && !volume.deleting && volume.has_majority() && is_complete)
+        .filter(|_| seconds > 0 && !volume.deleting && volume.has_majority())
 }
 
 /// How long the volume and its snapshots stay. With 0, somebody has asked for deletions to be permanent.
@@ -87,9 +85,7 @@ pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Res
     choices
         .into_iter()
         .find_map(|seconds| stay_for(&catalogue, volume, false, seconds))
-        .ok_or_else(|| {
-            Status::failed_precondition("it cannot go to the bin while it is being created, restored or deleted")
-        })
+        .ok_or_else(|| Status::failed_precondition("it cannot go to the bin while it is being created or deleted"))
 }
 
 pub(super) async fn list(engine: &Arc<Engine>, tenant: &str) -> Result<api::BinEntries, Status> {
@@ -199,6 +195,10 @@ pub(super) async fn undelete(
         tracing::info!(volume = volume.name, %status, "a volume may be undeleted with its former attachment");
     }
     let item: Item = item(request.volume_id, request.snapshot_id);
+    if let Some(volume) = found.filter(|_| item.snapshot.is_some()) {
+        let is_binned: bool = catalogue.bin_of(item.group).any(|(_, own)| own == item);
+        volume_state::check_reserve(&catalogue, volume, usize::from(is_binned))?;
+    }
     // Several volumes have been admitted as a whole.
     let returning = found.filter(|own| own.binned.is_some() && item.snapshot.is_none() && actor != api::Actor::Cairn);
     let _admitted = overcommit::admit(engine, |view| provisioned(view, returning.into_iter()).pop_first()).await?;

@@ -35,7 +35,7 @@ use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
-use crate::peers::{convert, feature_gates, observe, pools, requests, survey};
+use crate::peers::{convert, feature_gates, observe, pools, purge, requests, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
@@ -328,13 +328,17 @@ pub(super) async fn commit(
     command: impl Fn(Option<PlannedEncryption>) -> Command,
 ) -> Result<GroupId, Status> {
     let Some(key) = key else {
-        return number_of(&engine.meta.execute(&command(None)).await?);
+        let plain: Command = command(None);
+        purge::make_room(engine, &plain).await;
+        return number_of(&engine.meta.execute(&plain).await?);
     };
     let _turn = engine.locks.encrypting().await;
     for _ in 0..RACES_MAX {
         let planned: PlannedEncryption = wrap_for_next(engine, &*engine.meta.barrier().await?, key).await?;
         let number: GroupId = planned.volume;
-        match engine.meta.execute(&command(Some(planned))).await {
+        let encrypted: Command = command(Some(planned));
+        purge::make_room(engine, &encrypted).await;
+        match engine.meta.execute(&encrypted).await {
             // Another volume has got the number: the key that was wrapped for it is nobody's, and is forgotten.
             Err(MetaError::Refused(Refusal::Precondition(_))) if next_number(&engine.meta.view()) != number => {}
             verdict => return number_of(&verdict?),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_catalogue::bin::takes_snapshot;
 use cairn_catalogue::{Binned, Catalogue, SnapshotRecord, VolumeRecord};
 use tonic::Status;
 
@@ -20,8 +19,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanDeletionRequest
         let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.volume)?;
         let record: &SnapshotRecord = lookup::snapshot(&catalogue, volume, &request.snapshot)?;
         // A snapshot with two names only loses one.
-        bin::stay(engine, &catalogue, volume, true)
-            .filter(|_| !record.is_kept && takes_snapshot(&catalogue, volume.group))
+        bin::stay(engine, &catalogue, volume, true).filter(|_| !record.is_kept)
     };
     Ok(api::DeletionPlan {
         bin_s: stay.map_or(0, |own| own.until_unix_s - own.deleted_unix_s),

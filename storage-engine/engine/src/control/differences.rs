@@ -5,12 +5,12 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_catalogue::{Catalogue, Command, DifferenceReport, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, DifferenceReport, SnapshotCommand, VolumeRecord};
 use cairn_core::event::Difference;
 use tonic::{Request, Response, Status};
 
 use crate::clock::now_unix_s;
-use crate::peers::{feature_gates, on_leader};
+use crate::peers::{feature_gates, on_leader, purge};
 use crate::state::Engine;
 
 /// Tells the meta leader what a volume's leader has found. The core repeats its report until the catalogue has it.
@@ -45,6 +45,15 @@ async fn record(engine: &Engine, request: api::ReportDifferenceRequest) -> Resul
     };
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Comparison).await?;
     if let Some(volume) = catalogue.volumes.get(&group).filter(|own| own.is_news(by, &difference)) {
+        // The command is not refused if the snapshot that keeps the versions has no place, but goes without it.
+        if catalogue.versions_snapshot(volume).is_none() {
+            let trial: Command = Command::Snapshot(SnapshotCommand::Create {
+                group,
+                name: format!("trial-{}", uuid::Uuid::new_v4()),
+                created_unix_s: 0,
+            });
+            purge::make_room(engine, &Command::Exempt(trial.into())).await;
+        }
         let report = DifferenceReport {
             group,
             by,

@@ -21,7 +21,7 @@ use crate::access;
 use crate::clock::now_unix_s;
 use crate::peers::survey::{Survey, survey};
 use crate::peers::volume_state;
-use crate::peers::{feature_gates, lookup, on_leader, route};
+use crate::peers::{feature_gates, lookup, on_leader, purge, route};
 use crate::reconcile::points::take;
 use crate::state::Engine;
 
@@ -246,6 +246,7 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
     let (volume, command): (&VolumeRecord, Command) = keeping(engine, &catalogue, &request)?;
     let gone: Status = gone(&request);
+    purge::make_room(engine, &command).await;
     let outcome: Outcome = engine.meta.execute(&command).await?;
     let kept: api::Snapshot = api::Snapshot {
         name: request.name,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::reserved::Owner;
 use cairn_api::state::Access;
-use cairn_catalogue::bin::takes_snapshot;
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{
     Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, UndoCommand,
@@ -171,8 +170,7 @@ pub(super) async fn delete(
             record.name, volume.name
         )));
     }
-    let binned: Option<Binned> =
-        bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now && takes_snapshot(&catalogue, group));
+    let binned: Option<Binned> = bin::stay(engine, &catalogue, volume, true).filter(|_| !request.now);
     // A member of a copy needs its last complete round when it is undeleted, and that need not be its newest.
     let binned: Option<Binned> = volume.binned.filter(|_| record.owner() == Owner::Round).or(binned);
     if request.check_loss && !request.now && bin::retention_s(engine, volume) > 0 {
@@ -227,7 +225,7 @@ fn refuse_loss(record: &SnapshotRecord, is_second_name: bool, binned: Option<Bin
     }
     if binned.is_none() && !record.is_kept && record.phase == SnapshotPhase::Ready {
         return Err(bin::irreversible(
-            "its volume has too many snapshots for the bin to take one",
+            "the bin cannot take it until all engines are upgraded",
         ));
     }
     Ok(())

@@ -164,7 +164,7 @@ fn refuse_loss(
     // Nobody has been let into a volume that is still being created.
     if binned.is_none() && !request.now && volume.has_majority() && bin::retention_s(engine, volume) > 0 {
         return Err(bin::irreversible(&format!(
-            "the bin cannot take volume '{name}' while it is being restored"
+            "the bin cannot take volume '{name}' until all engines are upgraded"
         )));
     }
     Ok(())

@@ -1,19 +1,29 @@
 //! Entries of the bin as messages, and the requests that take space from it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 use cairn_api::{control as api, labels};
-use cairn_catalogue::bin::holding_up;
+use cairn_catalogue::bin::{displaced, holding_up};
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Refusal, SnapshotRecord, UndoCommand, VolumeRecord};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::survey::{self, Survey};
 use super::{convert, feature_gates};
+use crate::audit::PURGE_EXPIRED;
+use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
+
+/// How long a new snapshot waits for the place of one that is being deleted, which takes two commits.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two looks at that.
+const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) fn item(volume_id: u64, snapshot_id: u64) -> Item {
     Item {
@@ -67,6 +77,51 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
         engine.signals.wake();
     }
     Ok(api::BinEntries { entries })
+}
+
+/// On the meta leader: frees the places that a command needs for new snapshots. If that fails, the command is refused as usual.
+pub(crate) async fn make_room(engine: &Engine, command: &Command) {
+    let deadline: Instant = Instant::now() + ROOM_TIMEOUT;
+    while Instant::now() < deadline {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let leaving: Vec<&SnapshotRecord> = displaced(&view, command);
+        if leaving.is_empty() {
+            return;
+        }
+        let entries: Vec<api::BinEntry> = leaving
+            .iter()
+            .filter_map(|own| entry(&view, (own.binned?, item(own.group.get(), own.id.get()))))
+            .collect();
+        match purge(engine, api::BinEntries { entries }).await {
+            Ok(purged) => purged
+                .entries
+                .iter()
+                .for_each(|own| report(engine, own, "a new snapshot needs its place")),
+            Err(status) => return tracing::warn!(%status, "cannot purge the bin for a new snapshot"),
+        }
+        sleep(ROOM_PAUSE).await;
+    }
+}
+
+/// Logs and audits a purge. `reason` is for an entry that has not expired.
+pub(crate) fn report(engine: &Engine, own: &api::BinEntry, reason: &str) {
+    let mut what: Value =
+        json!({"volume": own.volume, "snapshot": own.snapshot, "tenant": own.tenant, "claim": own.claim});
+    if own.until_unix_s <= now_unix_s() {
+        tracing::info!(own.volume, own.snapshot, "expired from the bin");
+        return audit(engine, PURGE_EXPIRED, what);
+    }
+    engine.metrics.bin_purged_early.fetch_add(1, Ordering::Relaxed);
+    tracing::warn!(
+        own.volume,
+        own.snapshot,
+        own.tenant,
+        own.claim,
+        reason,
+        "purged from the bin before its time"
+    );
+    what["reason"] = json!(reason);
+    audit(engine, "PurgeEarly", what);
 }
 
 /// On the engine of a disk for which a write waits.
@@ -145,7 +200,7 @@ pub(crate) async fn shed(engine: &Engine, group: GroupId, replica: ReplicaId, re
 }
 
 /// Notes in the audit log what was taken from the bin, without the fields that are empty.
-pub(crate) fn audit(engine: &Engine, call: &str, mut what: Value) {
+fn audit(engine: &Engine, call: &str, mut what: Value) {
     if let (Some(log), Value::Object(fields)) = (&engine.audit, &mut what) {
         fields.retain(|_, field| *field != "");
         log.record(call, what);

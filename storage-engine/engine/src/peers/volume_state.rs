@@ -108,7 +108,9 @@ pub(crate) fn check_reserve(catalogue: &Catalogue, volume: &VolumeRecord, more: 
     if !is_copied(catalogue, volume) {
         return Ok(());
     }
-    let names = catalogue.snapshots_of(volume.group).map(|own| own.name.as_str());
+    // Those in the bin yield their places.
+    let staying = catalogue.snapshots_of(volume.group).filter(|own| own.binned.is_none());
+    let names = staying.map(|own| own.name.as_str());
     copies::check_snapshots(&volume.name, names, more).map_err(Status::failed_precondition)
 }
 

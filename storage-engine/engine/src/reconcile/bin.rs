@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::control as api;
@@ -16,13 +15,11 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::bin::{Eviction, Expiry, give_way, last_deletions};
 use cairn_catalogue::{Binned, Catalogue, Item};
 use cairn_core::event::{BIN_WAIT, Command, CommandReply, Shortages, SpaceStatus, Waiter};
-use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use super::bin_holdings::{Holdings, measure};
 use super::watch::Task;
-use crate::audit::PURGE_EXPIRED;
 use crate::clock::now_unix_s;
 use crate::disks::{DiskThread, ask};
 use crate::peers::{feature_gates, purge, route};
@@ -273,33 +270,12 @@ async fn evict(engine: &Arc<Engine>, evictions: Vec<Eviction>, reason: &str) {
                         .get_ref()
                         .entries
                         .iter()
-                        .for_each(|own| report(engine, own, reason)),
+                        .for_each(|own| purge::report(engine, own, reason)),
                     Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
                 }
             }
         }
     }
-}
-
-/// `reason` is for an entry that has not expired.
-fn report(engine: &Engine, own: &api::BinEntry, reason: &str) {
-    let mut what: Value =
-        json!({"volume": own.volume, "snapshot": own.snapshot, "tenant": own.tenant, "claim": own.claim});
-    if own.until_unix_s <= now_unix_s() {
-        tracing::info!(own.volume, own.snapshot, "expired from the bin");
-        return purge::audit(engine, PURGE_EXPIRED, what);
-    }
-    engine.metrics.bin_purged_early.fetch_add(1, Ordering::Relaxed);
-    tracing::warn!(
-        own.volume,
-        own.snapshot,
-        own.tenant,
-        own.claim,
-        reason,
-        "purged from the bin before its time"
-    );
-    what["reason"] = json!(reason);
-    purge::audit(engine, "PurgeEarly", what);
 }
 
 #[cfg(test)]

@@ -61,8 +61,6 @@ impl Cluster {
         let is_unused: bool = volume.holder == Holder::Nobody && !volume.is_exported;
         require(step.operation != Delete || (is_unused && volume.snapshots.is_empty() && volume.diverged.is_empty()))?;
         let is_binned: bool = step.operation != DeleteNow && volume.uses_bin();
-        // The bin cannot take it, and nobody has asked for a permanent deletion.
-        require(!is_binned || volume.content != Content::Restoring)?;
         if step.operation == DeleteKeep {
             volume.diverged.clear();
         } else {
