@@ -97,9 +97,12 @@ fn main() -> ExitCode {
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
     let traces = match mode {
-        Mode::Keep { .. } | Mode::Freeze { .. } | Mode::FileServer(_) | Mode::StandIn(_) | Mode::Abort { .. } => {
-            Ok(None)
-        }
+        Mode::Keep { .. }
+        | Mode::Freeze { .. }
+        | Mode::Flush { .. }
+        | Mode::FileServer(_)
+        | Mode::StandIn(_)
+        | Mode::Abort { .. } => Ok(None),
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
@@ -126,6 +129,7 @@ fn main() -> ExitCode {
         // Before there are threads: it leaves the container.
         Mode::Keep { dir } => keeper::run(&dir),
         Mode::Freeze { dir, mount, device } => freezer::run(&dir, mount, &device),
+        Mode::Flush { mount } => node::share::flush(&mount).context("cannot flush"),
         Mode::StandIn(settings) => node::share::stand_in::run(&settings),
         Mode::FileServer(settings) => node::share::ganesha::exec(&settings).context("cannot start NFS-Ganesha"),
     };

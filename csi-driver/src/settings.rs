@@ -50,6 +50,12 @@ pub(crate) enum Mode {
         /// Its block device.
         device: PathBuf,
     },
+    /// Write a shared filesystem's unflushed data to its file server. The node plugin starts it automatically.
+    #[command(hide = true)]
+    Flush {
+        /// Its mount point.
+        mount: PathBuf,
+    },
     /// Become the NFS server of one shared filesystem. The node plugin starts it automatically.
     #[command(hide = true)]
     FileServer(FileServer),

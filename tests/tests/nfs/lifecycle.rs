@@ -175,6 +175,44 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
     )
 }
 
+/// Starts the process `dirty`, which has written a file of that name, and keeps it open.
+fn leave_unflushed(site: &Site<'_>, pod: &Kubelet) -> Result<()> {
+    let path: PathBuf = pod.target().join("dirty");
+    site.background(
+        "dirty",
+        &format!("dash -c 'exec >{}; echo data; exec sleep 999'", path.display()),
+    )?;
+    site.guest
+        .run("until grep -q sleep /proc/$(cat /tmp/dirty.pid)/comm; do sleep 0.1; done")
+        .map(drop)
+}
+
+#[test]
+fn an_unmount_waits_for_a_file_server_until_the_volume_is_deleted() -> Result<()> {
+    with_site(ClusterOptions::default(), Kernel::Stock, &[], |site| {
+        site.cluster.create_volume(VOLUME, 32 << 20)?;
+        let pods: [Kubelet; 2] = [site.kubelet(0, VOLUME, "ext4")?, site.kubelet(1, VOLUME, "ext4")?];
+        pods.iter().try_for_each(start_pod)?;
+        let [writer, other]: &[Kubelet; 2] = &pods;
+        leave_unflushed(site, writer)?;
+        site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
+        let unstaged = writer.ask(|mut driver| async move { driver.node_unstage_volume(writer.unstage()).await });
+        refused(unstaged, "may have unflushed data")?;
+
+        (0..site.nodes.len()).try_for_each(|node| site.start_plugin(node))?;
+        site.end("$(cat /tmp/dirty.pid)", "KILL")?;
+        wait::until("the volume is unstaged", TIMEOUT, || writer.stop())?;
+        ensure!(site.run(other, "cat dirty")? == "data\n");
+
+        site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
+        wait::until("the volume is deleted", TIMEOUT, || {
+            site.cluster.json(&["volume", "delete", VOLUME, "--force"])
+        })?;
+        wait::until("the deleted volume is unstaged", TIMEOUT, || other.stop())?;
+        site.guest.run("! grep 'nfs4\\|nsfs' /proc/mounts").map(drop)
+    })
+}
+
 #[test]
 fn a_full_filesystem_fails_over_without_a_dead_client_and_unmounts_without_a_server() -> Result<()> {
     with_site(ClusterOptions::default(), Kernel::Stock, &[], |site| {
@@ -201,13 +239,7 @@ fn a_full_filesystem_fails_over_without_a_dead_client_and_unmounts_without_a_ser
                 == 1
         );
 
-        let path: PathBuf = pods[0].target().join("dirty");
-        site.background(
-            "dirty",
-            &format!("dash -c 'exec >{}; echo data; exec sleep 999'", path.display()),
-        )?;
-        site.guest
-            .run("until grep -q sleep /proc/$(cat /tmp/dirty.pid)/comm; do sleep 0.1; done")?;
+        leave_unflushed(site, &pods[0])?;
         site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
         wait::until("statistics are refused", TIMEOUT, || {
             refused(pods[0].usage(), "has no file server")

@@ -13,7 +13,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::forwarder::Forwarder;
 use super::network::{NFS, Network, on_thread};
@@ -21,8 +21,8 @@ use super::peers::Peers;
 use super::recovery;
 use super::route::{Fenced, Route};
 use super::spec::Spec;
-use crate::mounts;
 use crate::node::options;
+use crate::{mounts, programs};
 
 const PLAN: &str = "plan.json";
 /// The file by which an administrator ends a mount.
@@ -113,6 +113,23 @@ impl Clients {
             <= 1)
     }
 
+    /// Aborts a mount that is fenced, or whose volume is deleted. An idle one would hear of its fence only with its next request.
+    pub(super) async fn abort_if_void(&self, node: &str, volume: &str) {
+        let Some(forwarder) = self.find(volume).filter(|forwarder| !forwarder.is_aborted()) else {
+            return;
+        };
+        let is_void: bool = match self.peers.engines.with_patience(Duration::ZERO).volume(volume).await {
+            Ok(found) => found
+                .fence_of(node)
+                .is_some_and(|fence| fence.generation > forwarder.route.generation),
+            // An engine says so only by the current catalogue.
+            Err(status) => status.code() == Code::NotFound,
+        };
+        if is_void {
+            forwarder.abort();
+        }
+    }
+
     async fn forward(&self, network: Network, plan: &Plan) -> io::Result<Arc<Forwarder>> {
         let dir: PathBuf = self.dir.join(&plan.spec.volume);
         let route: Route = Route::new(
@@ -145,7 +162,7 @@ impl Clients {
             return Ok(());
         }
         let found: Volume = self.peers.engines.volume(volume).await?;
-        self.unstage(volume, &staging).await?;
+        self.unstage(node, volume, &staging).await?;
         let plan: Plan = Plan {
             spec,
             staging,
@@ -154,7 +171,7 @@ impl Clients {
         };
         let mounted: Result<(), Status> = self.mount(&plan, flags).await;
         if mounted.is_err() {
-            self.unstage(volume, &plan.staging).await?;
+            self.unstage(node, volume, &plan.staging).await?;
         }
         mounted
     }
@@ -185,12 +202,34 @@ impl Clients {
         Err(forwarder.route.unavailable())
     }
 
-    /// Without a file server, what no pod has flushed or closed is dropped after [`TIMEOUT`].
-    pub(super) async fn unstage(&self, volume: &str, staging: &Path) -> io::Result<()> {
-        if mounts::at(staging)?.is_some() {
+    /// Fails unless the file server has all that was written, or the mount is aborted. The kernel goes on writing after a timeout.
+    ///
+    /// The flush is a process, because a thread that waits for it cannot be killed. It would keep the forwarders' ports open after this
+    /// plugin's end, so that nobody could carry the data.
+    async fn require_flushed(&self, node: &str, volume: &str, staging: &Path) -> Result<(), Status> {
+        let path: String = staging.display().to_string();
+        let reason: String = match timeout(TIMEOUT, programs::run("/proc/self/exe", &["flush", &path])).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "its file server is slow or unreachable".to_owned(),
+        };
+        self.abort_if_void(node, volume).await;
+        if self.find(volume).is_some_and(|forwarder| forwarder.is_aborted()) {
+            return Ok(());
+        }
+        Err(Status::unavailable(format!(
+            "volume {volume} stays mounted, since it may have unflushed data: {reason}; `cairn-csi abort {volume}` drops that data"
+        )))
+    }
+
+    /// Leaves the mount as it is while that may have unflushed data. The kubelet retries.
+    pub(super) async fn unstage(&self, node: &str, volume: &str, staging: &Path) -> Result<(), Status> {
+        if let Some(staged) = mounts::at(staging)? {
+            if !staged.is_read_only() {
+                self.require_flushed(node, volume, staging).await?;
+            }
             let path: PathBuf = staging.to_owned();
             let mut unmounting = pin!(on_thread(move || {
-                let _ = fs::File::open(&path).map(|root| nix::unistd::syncfs(&root));
                 // A request for statistics may be under way.
                 mounts::unmount(&path).or_else(|_| Ok(umount2(&path, MntFlags::MNT_DETACH)?))
             }));
@@ -202,7 +241,7 @@ impl Clients {
                 unmounting.await?;
             }
         }
-        self.remove(volume)
+        Ok(self.remove(volume)?)
     }
 
     fn remove(&self, volume: &str) -> io::Result<()> {
@@ -228,6 +267,15 @@ pub(super) fn abort(dir: &Path, volume: &str) -> io::Result<()> {
         )));
     }
     fs::write(dir.join(volume).join(ABORT), "")
+}
+
+/// `cairn-csi flush`.
+pub(crate) fn flush(mount: &Path) -> io::Result<()> {
+    match fs::File::open(mount) {
+        // The server has another filesystem by now, and takes nothing that was written to this one.
+        Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => Ok(()),
+        root => Ok(nix::unistd::syncfs(root?)?),
+    }
 }
 
 /// How many connections the kernel has for a mount.

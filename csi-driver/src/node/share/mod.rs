@@ -37,6 +37,7 @@ use tonic::Status;
 use super::NodeService;
 use crate::capability::Use;
 use crate::settings::Sharing;
+pub(crate) use client::flush;
 use client::{Clients, Host, TIMEOUT};
 use forwarder::Forwarder;
 use peers::Peers;
@@ -131,15 +132,7 @@ impl Shares {
 
     /// Whether the volume must be staged again for a new pod, which the kubelet does not do while that pod waits.
     pub(super) async fn is_spent(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
-        // An idle mount hears of its fence only with its next request.
-        if let Some(forwarder) = self.clients.find(volume)
-            && let Ok(found) = self.peers.engines.with_patience(Duration::ZERO).volume(volume).await
-            && found
-                .fence_of(&self.node)
-                .is_some_and(|fence| fence.generation > forwarder.route.generation)
-        {
-            forwarder.abort();
-        }
+        self.clients.abort_if_void(&self.node, volume).await;
         self.clients.is_spent(volume, staging)
     }
 
@@ -162,7 +155,7 @@ impl Shares {
     }
 
     pub(super) async fn unstage(self: Arc<Self>, volume: String, staging: PathBuf) -> Result<(), Status> {
-        Ok(self.clients.unstage(&volume, &staging).await?)
+        self.clients.unstage(&self.node, &volume, &staging).await
     }
 
     pub(super) async fn publish(
