@@ -10,7 +10,7 @@ use super::survey::Survey;
 use super::{Request, Reuse};
 use crate::error::{Error, Result, if_intact};
 use crate::format::{
-    BLOCK, BackupId, CHUNK_BLOCKS, Figures, Footer, Generation, Layer, Lost, Manifest, ObjectId, PackUse, Run, runs,
+    BLOCK, BackupId, CHUNK_BLOCKS, Figures, Footer, Generation, Id, Layer, Lost, Manifest, ObjectId, PackUse, Run, runs,
 };
 use crate::layers::View;
 use crate::mutation::Mutation;
@@ -143,15 +143,20 @@ impl<'a> Attempt<'a> {
                 (PackUse(pack, blocks, most.max(blocks)), bytes.max(u64::from(end) + 1))
             })
             .unzip();
+        let lost_since: Option<Id> = match &self.base {
+            _ if packer.lost.is_empty() => None,
+            Some(base) if packer.lost == packer.still_lost => base.lost_since.or(Some(self.id.session)),
+            _ => Some(self.id.session),
+        };
         Manifest {
             subject: self.request.subject.clone(),
             digest: packer.footer.digest,
             lost: packer.lost.clone(),
-            lost_since: match &self.base {
-                _ if packer.lost.is_empty() => None,
-                Some(base) if !packer.has_new_loss => base.lost_since.or(Some(self.id.session)),
-                _ => Some(self.id.session),
-            },
+            lost_since,
+            lost_earlier: self
+                .base
+                .as_ref()
+                .map_or_else(Vec::new, |base| base.losses_before(lost_since, &packer.still_lost)),
             figures,
             locked_until_unix_s: 0,
             data_locked_until_unix_s: 0,

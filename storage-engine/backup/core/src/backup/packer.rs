@@ -36,8 +36,8 @@ pub(super) struct Packer<'a> {
     pub(super) footer: Footer,
     /// What the backup lacks.
     pub(super) lost: Lost,
-    /// Whether that includes a version of a block that the base does not lack.
-    pub(super) has_new_loss: bool,
+    /// Those of them that the base lacks in the same version.
+    pub(super) still_lost: Lost,
     id: ObjectId,
     pack: BytesMut,
     frame: Vec<u8>,
@@ -69,7 +69,7 @@ impl<'a> Packer<'a> {
             layer: LayerWriter::new(repository, ObjectId(session, 0)),
             footer,
             lost: Lost::default(),
-            has_new_loss: false,
+            still_lost: Lost::default(),
             id: ObjectId(session, 0),
             pack: BytesMut::new(),
             frame: Vec::new(),
@@ -95,7 +95,8 @@ impl<'a> Packer<'a> {
     pub(super) fn add(&mut self, job: &Job, new: &mut Blocks, old: &mut Blocks) -> Result<()> {
         let (lost_new, lost_old): (u64, u64) = (new.lost.mask(job.chunk), old.lost.mask(job.chunk));
         self.note_lost(job.chunk, lost_new & job.changed)?;
-        self.has_new_loss |= lost_new & job.changed & !job.still_lacking != 0;
+        self.still_lost
+            .insert(job.chunk, lost_new & job.changed & job.still_lacking);
         let kept: BTreeMap<usize, Bytes> = self.fetch_earlier(job, lost_old | lost_new & !job.changed)?;
         let (new, old): (Bytes, Bytes) = (split(job.new, new), split(job.old, old));
         let (mut new, mut old): ([&[u8]; 64], [&[u8]; 64]) = (spread(job.new, &new), spread(job.old, &old));

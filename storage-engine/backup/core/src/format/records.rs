@@ -16,6 +16,9 @@ use crate::mutation::Mutation;
 /// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
 pub(crate) const TOMBSTONE: &[u8] = b"cairn: given up\n";
 
+/// Bounds [`Manifest::lost_earlier`] to 10 MiB. Blocks that it leaves out only count as lost later than they were.
+const EARLIER_CHUNKS_MAX: usize = 128 << 10;
+
 /// What is backed up.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Subject {
@@ -81,6 +84,10 @@ pub struct Manifest {
     /// The session of the backup since which all of them have been lacking, and unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_since: Option<Id>,
+    /// Those for which that holds since an earlier backup, by its session, the oldest first. No block is listed twice. Release 0.1.0
+    /// ignores this, and does not pass it on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost_earlier: Vec<(Id, Lost)>,
     /// What it cost.
     pub figures: Figures,
     /// Before this nobody can delete it; 0 without a lock.
@@ -121,11 +128,37 @@ impl<'de> Deserialize<'de> for Manifest {
 impl Manifest {
     /// The blocks that both lack, if they are known to be the same versions of those blocks.
     pub(crate) fn lost_in_common(&self, other: &Self) -> Lost {
-        let is_same: bool = self.lost_since.is_some() && self.lost_since == other.lost_since;
-        match is_same || Mutation::LostVersionIgnored.is_on() {
-            true => self.lost.shared_with(&other.lost),
-            false => Lost::default(),
+        if Mutation::LostVersionIgnored.is_on() {
+            return self.lost.shared_with(&other.lost);
         }
+        let theirs: BTreeMap<Id, &Lost> = other.losses().collect();
+        let mut common: Lost = Lost::default();
+        for (since, own) in self.losses() {
+            if let Some(lost) = theirs.get(&since) {
+                common.append(&own.shared_with(lost));
+            }
+        }
+        common
+    }
+
+    /// Sessions, the oldest first, each with blocks that have been lacking and unchanged since its backup. The last has all of them.
+    fn losses(&self) -> impl Iterator<Item = (Id, &Lost)> {
+        let earlier = self.lost_earlier.iter().map(|(since, lost)| (*since, lost));
+        earlier.chain(self.lost_since.map(|since| (since, &self.lost)))
+    }
+
+    /// [`Self::lost_earlier`] for the next backup, given its [`Self::lost_since`], and what it still lacks of this one's, unchanged.
+    pub(crate) fn losses_before(&self, next_since: Option<Id>, still_lost: &Lost) -> Vec<(Id, Lost)> {
+        let (mut earlier, mut listed, mut chunks): (Vec<(Id, Lost)>, Lost, usize) = Default::default();
+        for (since, lost) in self.losses().filter(|(since, _)| Some(*since) != next_since) {
+            let own: Lost = lost.shared_with(still_lost).without(&listed);
+            chunks += own.chunk_count();
+            if !own.is_empty() && chunks <= EARLIER_CHUNKS_MAX {
+                listed.append(&own);
+                earlier.push((since, own));
+            }
+        }
+        earlier
     }
 
     /// What a restore writes.

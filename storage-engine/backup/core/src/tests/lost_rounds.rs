@@ -68,6 +68,25 @@ fn a_repaired_standby_keeps_its_blocks_and_a_failback_ends_the_loss() {
 }
 
 #[test]
+fn further_losses_of_the_new_primary_undo_no_repair() {
+    for does_standby_keep_up in [true, false] {
+        let run: Run = repaired_after_failover();
+        for block in [BLOCKS.start - 1, BLOCKS.start + 1, BLOCKS.start - 2] {
+            write(&run, "west", block..block + 1, LOST);
+            run.at("west", 0, |copy| copy.step(true)).unwrap();
+            if does_standby_keep_up {
+                run.sync();
+            }
+        }
+        run.sync();
+        assert_eq!(read(&run, "east"), [REPAIRED, LOST, REPAIRED, REPAIRED]);
+        fail_over(&run, "west", "east");
+        run.sync();
+        assert_eq!(read(&run, "west"), [REPAIRED, LOST, REPAIRED, REPAIRED]);
+    }
+}
+
+#[test]
 fn a_block_that_is_written_and_lost_again_never_reads_as_its_older_version() {
     let block_after = |skipped_rounds: usize| {
         let run: Run = repaired_after_failover();
