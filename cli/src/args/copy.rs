@@ -27,6 +27,9 @@ pub struct CopyArgs {
     /// Print as JSON whether the source is on an encrypting device, and copy nothing.
     #[arg(hide = true, long, requires = "source", conflicts_with = "sector_sizes")]
     pub is_encrypted: bool,
+    /// Drop `system.*` attributes instead of refusing them.
+    #[arg(hide = true, long, requires = "source")]
+    pub ignore_system_attributes: bool,
 }
 
 /// A mistyped subcommand must not be taken for a path.

@@ -26,6 +26,9 @@ pub struct MigrateArgs {
     /// Use --class even if the old volume is encrypted and the class is not, or lacks its master key
     #[arg(long)]
     pub ignore_encryption: bool,
+    /// Drop NFSv4 ACLs and other system.* attributes, which no Cairn volume can store
+    #[arg(long)]
+    pub ignore_system_attributes: bool,
     /// Do not ask before stopping the pod of a ReadWriteOncePod PVC, whose files cannot be checked while it runs
     #[arg(long)]
     pub yes: bool,

@@ -147,6 +147,12 @@ impl<'a> Copier<'a> {
                 "--",
             ])
             .args(COMMAND)
+            .args(
+                session
+                    .args
+                    .ignore_system_attributes
+                    .then_some("--ignore-system-attributes"),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
@@ -174,7 +180,7 @@ impl<'a> Copier<'a> {
                     return Err(CliError::failed(why, "if the new volume is full, give a larger --size"));
                 }
                 Report::Unsupported(why) => {
-                    let remedy: &str = "remove it, or use a ReadWriteOnce PVC, with XFS for large attributes: a ReadWriteMany volume stores none";
+                    let remedy: &str = "remove it, or use a ReadWriteOnce PVC, with XFS for large attributes: a ReadWriteMany volume stores none; --ignore-system-attributes drops those named system.*";
                     return Err(CliError::failed(why, remedy));
                 }
                 Report::Done(bytes) => {

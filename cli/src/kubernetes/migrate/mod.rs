@@ -117,7 +117,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     }
     plan::check(&claim, &class, &users)?;
     encryption::check(session, &claim, &class)?;
-    if let Some(warning) = plan::manifest_warning(&claim) {
+    for warning in plan::warnings(&claim) {
         session.say(&warning);
     }
     confirm_blind_eviction(session, &claim, &users)?;

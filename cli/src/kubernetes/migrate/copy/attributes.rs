@@ -5,6 +5,8 @@
 //!
 //! A target may lack attributes altogether, limit their size for each file, or need a capability for some names. So each file's
 //! attributes are tried on a scratch directory there, once for each combination of names and sizes.
+//!
+//! Apart from POSIX ACLs, `system.*` attributes belong to their filesystem, and neither ext4 nor XFS has any. rsync leaves them out.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -20,6 +22,8 @@ use tempfile::TempDir;
 use super::is_nfs;
 
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+/// The NFSv4 ACLs, each with the bytes of flags before its entries (RFC 8881, sections 6.2.1 and 6.4.3.2).
+const NFS4_ACLS: [(&str, usize); 3] = [("system.nfs4_acl", 0), ("system.nfs4_dacl", 4), ("system.nfs4_sacl", 4)];
 /// Linux has no longer value, and no longer list of a file's names.
 const BYTES_MAX: usize = 64 << 10;
 /// How filesystems refuse an attribute. ext4 reports one that exceeds a block as a lack of space.
@@ -38,20 +42,51 @@ struct Attribute {
     value: Vec<u8>,
 }
 
+impl Attribute {
+    /// As rsync's filters decide.
+    fn is_copied(&self) -> bool {
+        ACLS.iter().any(|acl| self.name == *acl) || !self.name.as_encoded_bytes().starts_with(b"system.")
+    }
+
+    /// An NFS server shows an ACL for every file, which it derives from the mode unless one was set.
+    fn repeats_mode(&self) -> bool {
+        let acl: Option<(&str, usize)> = NFS4_ACLS.into_iter().find(|(name, _)| self.name == *name);
+        // The entries follow their number.
+        acl.is_some_and(|(_, flags_bytes)| has_only_mode_entries(self.value.get(flags_bytes + 4..).unwrap_or_default()))
+    }
+}
+
+/// Whether each `nfsace4` allows or denies something to the owner, the group or everyone, and is not inherited by new files.
+fn has_only_mode_entries(mut entries: &[u8]) -> bool {
+    const DENY: u32 = 1;
+    const INHERITANCE: u32 = 0xf;
+    while let Some((head, rest)) = entries.split_first_chunk::<16>() {
+        let [kind, flags, _mask, length]: [u32; 4] =
+            std::array::from_fn(|index| u32::from_be_bytes(head.as_chunks::<4>().0[index]));
+        let is_of_mode: bool = matches!(rest.get(..length as usize), Some(b"OWNER@" | b"GROUP@" | b"EVERYONE@"));
+        if kind > DENY || flags & INHERITANCE != 0 || !is_of_mode {
+            return false;
+        }
+        entries = rest.get(length.next_multiple_of(4) as usize..).unwrap_or_default();
+    }
+    entries.is_empty()
+}
+
 /// Fails with [`ErrorKind::Unsupported`], and names the first file that would lose something. The source may be in use.
-pub(super) fn check(source: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn check(source: &Path, target: &Path, may_drop_system: bool) -> io::Result<()> {
     let mut tried: HashSet<Vec<(OsString, usize)>> = HashSet::from([Vec::new()]);
     let mut buffer: Vec<u8> = vec![0; BYTES_MAX];
     let mut paths: Vec<PathBuf> = vec![source.to_owned()];
     while let Some(path) = paths.pop() {
-        let attributes: Vec<Attribute> = read(&path, &mut buffer);
+        let file: &Path = path.strip_prefix(source).unwrap_or(&path);
+        let attributes: Vec<Attribute> = to_copy(file, read(&path, &mut buffer), may_drop_system)?;
         if tried.insert(
             attributes
                 .iter()
                 .map(|own| (own.name.clone(), own.value.len()))
                 .collect(),
         ) {
-            try_on(target, path.strip_prefix(source).unwrap_or(&path), &attributes)?;
+            try_on(target, file, &attributes)?;
         }
         if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
@@ -61,11 +96,11 @@ pub(super) fn check(source: &Path, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Those that rsync copies. What cannot be read here has vanished, or fails the copy itself.
+/// All but the SELinux label, which each pod gets anew. What cannot be read here has vanished, or fails the copy itself.
 fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     let length: usize = llistxattr(path, &mut *buffer).unwrap_or(0);
     let names = buffer[..length].split(|byte| *byte == 0);
-    let names = names.filter(|name| is_copied(&String::from_utf8_lossy(name)));
+    let names = names.filter(|name| !name.is_empty() && *name != b"security.selinux");
     let names: Vec<OsString> = names.map(|name| OsString::from_vec(name.to_vec())).collect();
     let with_value = |name: OsString| {
         let length: usize = lgetxattr(path, &name, &mut *buffer).ok()?;
@@ -75,9 +110,13 @@ fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     names.into_iter().filter_map(with_value).collect()
 }
 
-/// As rsync's filters decide.
-fn is_copied(name: &str) -> bool {
-    ACLS.contains(&name) || !(name.is_empty() || name == "security.selinux" || name.starts_with("system."))
+/// Those that rsync copies. Fails if the file would lose something with the others.
+fn to_copy(file: &Path, all: Vec<Attribute>, may_drop_system: bool) -> io::Result<Vec<Attribute>> {
+    let (copied, dropped): (Vec<Attribute>, Vec<Attribute>) = all.into_iter().partition(Attribute::is_copied);
+    match dropped.iter().find(|own| !may_drop_system && !own.repeats_mode()) {
+        Some(lost) => Err(refusal(file, lost, Errno::NOTSUP)),
+        None => Ok(copied),
+    }
 }
 
 /// If the copier is killed meanwhile, the next pass deletes the scratch directory.
@@ -119,6 +158,44 @@ fn refusal(file: &Path, Attribute { name, value }: &Attribute, error: Errno) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn nfs4_acl(entries: &[(u32, &str)]) -> Vec<u8> {
+        let mut value = u32::try_from(entries.len()).unwrap().to_be_bytes().to_vec();
+        for (flags, who) in entries {
+            let head = [0, *flags, 7, u32::try_from(who.len()).unwrap()];
+            value.extend(head.map(u32::to_be_bytes).concat());
+            value.extend(who.bytes());
+            value.resize(value.len().next_multiple_of(4), 0);
+        }
+        value
+    }
+
+    #[test]
+    fn a_system_attribute_is_dropped_only_on_request_or_if_it_repeats_the_mode() {
+        let mode = nfs4_acl(&[(0, "OWNER@"), (0x40, "GROUP@"), (0, "EVERYONE@")]);
+        for (name, value, expected) in [
+            ("trusted.overlay.opaque", vec![1], Some(1)),
+            ("system.posix_acl_access", vec![1], Some(1)),
+            ("system.nfs4_acl", mode.clone(), Some(0)),
+            ("system.nfs4_acl", Vec::new(), Some(0)),
+            ("system.nfs4_dacl", [&[0; 4][..], &mode[..]].concat(), Some(0)),
+            ("system.nfs4_acl", nfs4_acl(&[(0, "OWNER@"), (0, "1000")]), None),
+            ("system.nfs4_acl", nfs4_acl(&[(3, "GROUP@")]), None),
+            ("system.nfs4_acl", mode[..30].to_vec(), None),
+            ("system.richacl", mode.clone(), None),
+        ] {
+            let count = |may_drop: bool| {
+                let (name, value) = (name.into(), value.clone());
+                to_copy(Path::new("dir/file"), vec![Attribute { name, value }], may_drop).map(|copied| copied.len())
+            };
+            assert_eq!(count(true).unwrap(), expected.unwrap_or(0), "{name}");
+            assert_eq!(count(false).ok(), expected, "{name}: {value:?}");
+            if let Err(error) = count(false) {
+                assert_eq!(error.kind(), ErrorKind::Unsupported);
+                assert!(error.to_string().contains("./dir/file") && error.to_string().contains(name));
+            }
+        }
+    }
 
     #[test]
     fn a_failing_volume_is_not_blamed_on_the_attribute() {

@@ -34,7 +34,7 @@ pub(crate) fn run(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), C
     } else if args.is_encrypted {
         json!(folder(devices, source).is_some_and(|device| is_encrypted(&device)))
     } else {
-        return serve(source, target);
+        return serve(source, target, args);
     };
     writeln!(io::stdout(), "{answer}").map_err(|error| CliError::failed(error.to_string(), ""))
 }
@@ -69,7 +69,7 @@ fn is_encrypted(device: &Path) -> bool {
 }
 
 /// Makes a pass for each line of the input.
-fn serve(source: &Path, target: &Path) -> Result<(), CliError> {
+fn serve(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), CliError> {
     // If nobody listens, the input ends, too.
     let tell = |report: Report| drop(writeln!(io::stdout(), "{}", json!(report)));
     let due: Cell<Instant> = Cell::new(Instant::now());
@@ -80,6 +80,7 @@ fn serve(source: &Path, target: &Path) -> Result<(), CliError> {
         }
     };
     let mut tree = Tree::new(source, target);
+    tree.may_drop_system_attributes = args.ignore_system_attributes;
     for line in io::stdin().lines().map_while(Result::ok) {
         let pass: Pass = serde_json::from_str(&line).map_err(|error| {
             CliError::failed(

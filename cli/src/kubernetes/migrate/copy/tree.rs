@@ -44,8 +44,7 @@ pub(super) struct Tree<'a> {
     equal: HashSet<[Stamp; 2]>,
     /// While the source is in use: from which second on a change is too recent.
     unsettled_from: Option<i64>,
-    /// The last pass does not repeat that, so that it adds nothing to the downtime.
-    has_checked_attributes: bool,
+    pub(super) may_drop_system_attributes: bool,
 }
 
 impl<'a> Tree<'a> {
@@ -55,7 +54,7 @@ impl<'a> Tree<'a> {
             target,
             equal: HashSet::new(),
             unsettled_from: None,
-            has_checked_attributes: false,
+            may_drop_system_attributes: false,
         }
     }
 
@@ -64,14 +63,12 @@ impl<'a> Tree<'a> {
         let flush = |dir: &Path| -> io::Result<()> { Ok(nix::unistd::syncfs(File::open(dir)?)?) };
         let now_s: u64 = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         self.unsettled_from = (pass == Pass::Live).then_some(now_s.saturating_sub(SETTLED_AFTER_S).cast_signed());
-        if pass == Pass::Live || !self.has_checked_attributes {
-            attributes::check(self.source, self.target)?;
-            self.has_checked_attributes = true;
-        }
         if pass == Pass::LastOfAll {
             self.equal.clear();
             revalidate(self.source)?;
         }
+        // Also in the last pass: rsync does not compare the attributes that it leaves out.
+        attributes::check(self.source, self.target, self.may_drop_system_attributes)?;
         flush(self.source)?;
         flush(self.target)?;
         self.each("updating", update, progress)?;
