@@ -168,6 +168,9 @@ undo:
 # Standby copies in another cluster (docs/operations/copies.md). The backup pod may then create PersistentVolumes and PVCs.
 copies:
   enabled: false
+  # Lets users with rights in only one namespace change its VolumeCopies, unless `quotas.protect` is set. They can then
+  # get the data that a namespace of the same name copies to the same target from another cluster.
+  allowTenants: false
 
 # Scraping, alerts and Grafana dashboards, if the Prometheus Operator's CRDs are installed
 # (docs/operations/monitoring.md).

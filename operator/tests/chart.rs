@@ -105,6 +105,36 @@ fn abort_finds_the_kubelet_s_directory() {
 }
 
 #[test]
+fn volume_copies_are_left_to_administrators_unless_tenants_are_allowed() {
+    for (values, protected) in [
+        ("copies.enabled=false", Value::Null),
+        ("copies.enabled=true", json!(["volumecopies"])),
+        ("copies.enabled=true,copies.allowTenants=true", Value::Null),
+        (
+            "copies.enabled=true,copies.allowTenants=true,quotas.protect=true",
+            json!(["storagequotas", "volumecopies"]),
+        ),
+    ] {
+        let Some(output) = template(&["--set", values, "--set", "crds.install=false"]) else {
+            return skip("it needs Helm");
+        };
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+        let find = |kind: &str| {
+            let is_it = |object: &&Value| object["kind"] == kind && object["metadata"]["name"] == "cairn-quota-writers";
+            objects.iter().find(is_it).cloned().unwrap_or_default()
+        };
+        let (policy, binding) = (
+            find("ValidatingAdmissionPolicy"),
+            find("ValidatingAdmissionPolicyBinding"),
+        );
+        let rule: &Value = &policy["spec"]["matchConstraints"]["resourceRules"][0];
+        assert_eq!(rule["resources"], protected, "{values}");
+        assert_eq!(binding.is_null(), protected.is_null(), "{values}");
+    }
+}
+
+#[test]
 fn pods_go_to_linux_nodes_only() {
     let rendered = std::fs::read_to_string(root().join("charts/rendered.yaml")).unwrap();
     let workloads = rendered

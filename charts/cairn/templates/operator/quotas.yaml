@@ -49,7 +49,8 @@ spec:
   validationActions: [Deny]
   paramRef: {selector: {}, parameterNotFoundAction: Allow}
 {{- end }}
-{{- if (.Values.quotas).protect }}
+{{- $hasQuotas := (.Values.quotas).protect }}
+{{- if or $hasQuotas (and (.Values.copies).enabled (not (.Values.copies).allowTenants)) }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -60,10 +61,10 @@ metadata:
 spec:
   matchConstraints:
     resourceRules:
-      - {apiGroups: [cairn.storage], apiVersions: ["*"], operations: [CREATE, UPDATE, DELETE], resources: [storagequotas, volumecopies]}
+      - {apiGroups: [cairn.storage], apiVersions: ["*"], operations: [CREATE, UPDATE, DELETE], resources: [{{ if $hasQuotas }}storagequotas, {{ end }}volumecopies]}
   validations:
     - expression: authorizer.group('cairn.storage').resource(request.resource.resource).check(request.operation.lowerAscii()).allowed()
-      message: StorageQuotas and VolumeCopies can be changed only by those who may change them in all namespaces
+      message: {{ if $hasQuotas }}StorageQuotas and {{ end }}VolumeCopies can be changed only by those who may change them in all namespaces
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1
