@@ -13,9 +13,9 @@ use super::parse_size;
 pub enum DiskCommand {
     /// Format a device, a partition or a file for an engine
     ///
-    /// Formatting destroys existing data. A disk with a known signature (a filesystem, a partition table, LVM, RAID or
-    /// Cairn) is therefore refused without --force. A file is filled with zeros, so that later writes never have to
-    /// allocate blocks.
+    /// Formatting destroys existing data. A disk that is not empty is therefore refused without --force, whether it has a
+    /// known signature (a filesystem, a partition table, LVM, RAID or Cairn) or unknown data. A file is filled with
+    /// zeros, so that later writes never have to allocate blocks.
     #[command(after_help = "Examples:
   cairn disk format /dev/sdb
   cairn disk format /var/lib/cairn/disk.img --size 8GiB     create or expand the file
@@ -215,6 +215,9 @@ pub struct ReplaceArgs {
     /// Cancel the old disk's replacement; replicas that have moved stay where they are
     #[arg(long, conflicts_with = "wait")]
     pub cancel: bool,
+    /// Even if two replicas of a volume end up on one node, because no other node has a disk for one
+    #[arg(long, conflicts_with = "cancel")]
+    pub force: bool,
     /// Wait until the old disk has no replicas left, for at most `--timeout`
     #[arg(long)]
     pub wait: bool,
@@ -255,7 +258,7 @@ pub struct FormatArgs {
     /// [default: more than 1 only for fast devices of 3 TiB or more]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     pub regions: Option<u8>,
-    /// Format even if the disk has a known signature; its data is destroyed
+    /// Format even if the disk is not empty; its data is destroyed
     #[arg(long)]
     pub force: bool,
     /// Preallocate a new file without writing zeros. First writes are then slower, because they change file metadata.

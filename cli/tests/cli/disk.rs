@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::engines::member;
+use crate::engines::{member, volume};
 use crate::run::{Ran, run, run_within};
 
 /// A directory on a real file system: `/tmp` may be memory, which knows no direct I/O.
@@ -159,6 +159,25 @@ fn replace_finds_the_disks_waits_and_tells_how_far_it_is() {
     let unclear = run(&format!("disk replace disk disk-2 {at}"));
     assert_eq!(unclear.code, 2);
     assert!(unclear.stderr.contains("may be any of 3 disks"), "{}", unclear.stderr);
+}
+
+#[test]
+fn replace_puts_two_replicas_on_one_node_only_with_force() {
+    let fake = member();
+    let mut data = volume("data", 1 << 20, 3);
+    data.replicas[1].disk_id = "another-disk-of-2".to_owned();
+    fake.state().volumes.insert("data".to_owned(), data);
+    let line = format!("disk replace disk-1 disk-2 --engine {}", fake.address);
+    let ran = run(&line);
+    assert!(
+        ran.code == 6 && ran.stderr.contains("two replicas on node '2'"),
+        "{ran:?}"
+    );
+    assert!(fake.state().replacement.is_none());
+    run(&format!("{line} --force")).ok();
+    let begun = fake.state().replacement.clone().unwrap();
+    fake.state().cluster.replacements.push(begun);
+    run(&line).ok();
 }
 
 /// What was added a moment before its leader died is known to the next one.
