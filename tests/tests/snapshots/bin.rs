@@ -101,6 +101,27 @@ fn audited(cluster: &Cluster, call: &str) -> Result<Vec<Value>> {
         .collect())
 }
 
+#[test]
+fn the_last_snapshot_that_fits_goes_to_the_bin_and_yields_only_to_a_new_one() -> Result<()> {
+    with_fresh(&small(1), |cluster| {
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        for number in 0..1000 {
+            typed(cluster, &format!("snapshot create v --name s{number}"))?;
+        }
+        for name in ["s1", "s2", "s3"] {
+            typed(cluster, &format!("snapshot delete v@{name}"))?;
+        }
+        ensure!(audited(cluster, "PurgeEarly")?.is_empty());
+        typed(cluster, "snapshot create v --name new")?;
+        typed(cluster, "volume clone v twin")?;
+        wait::until("both purges are audited", TIMEOUT, || {
+            ensure!(audited(cluster, "PurgeEarly")? == ["v", "v"]);
+            Ok(())
+        })?;
+        typed(cluster, "snapshot undelete v@s3").map(drop)
+    })
+}
+
 /// Writes wait for as long as they do by default.
 fn small(engines: usize) -> ClusterOptions {
     ClusterOptions {

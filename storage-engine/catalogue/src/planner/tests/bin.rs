@@ -8,8 +8,8 @@ use crate::codec::{decode_command, encode_command};
 use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::redundancy::{Presence, has_one_copy};
-use crate::samples::{disk, node, run};
-use crate::{Binned, Command, Fate, Item, PlacementCommand, UndoCommand};
+use crate::samples::{add_volume, disk, node, run};
+use crate::{Binned, Command, Fate, Item, PlacementCommand, UndoCommand, VolumeRecord};
 
 const FIRST: GroupId = GroupId(2);
 
@@ -60,6 +60,27 @@ fn a_volume_without_a_quorum_outlasts_the_removal_of_its_nodes() {
     settle(&mut scene);
     assert_eq!(scene.catalogue.bin().len(), 1);
     assert!(scene.planner.findings().waiting.is_empty());
+}
+
+#[test]
+fn a_removed_node_returns_with_the_last_replicas_of_live_and_deleted_volumes() {
+    let mut scene = binned(4, &[&[4]]);
+    add_volume(&mut scene.catalogue, "live", GIB, &[4]);
+    scene.made();
+    let replicas = |scene: &Scene| Vec::from_iter(scene.catalogue.volumes.values().map(VolumeRecord::members));
+    let before = replicas(&scene);
+    scene.run(PlacementCommand::SetFate {
+        node: node(4),
+        fate: Fate::Removed,
+    });
+    scene.lose(&[4]);
+    settle(&mut scene);
+    assert!(scene.catalogue.is_given_up(disk(4)));
+    assert_eq!(replicas(&scene), before);
+    scene.silence(&[]);
+    scene.look(1);
+    assert!(!scene.catalogue.is_given_up(disk(4)));
+    assert_eq!((replicas(&scene), scene.catalogue.bin().len()), (before, 1));
 }
 
 #[test]
