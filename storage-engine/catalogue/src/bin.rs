@@ -4,7 +4,7 @@
 //! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
 //!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
 //!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: [`VOLUMES_MAX`], [`SNAPSHOTS_EACH_MAX`], and a new snapshot that has no other place ([`displaced`]).
+//! - **The catalogue's limits**: [`VOLUMES_MAX`], [`SNAPSHOTS_EACH_MAX`], and a new snapshot that has no other place.
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
@@ -29,13 +29,10 @@ use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::SNAPSHOTS_MAX;
 use cairn_core::event::Member;
 
+use crate::VolumeKey;
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Refusal, carry_out};
 use crate::commands::bin::shed;
-use crate::commands::deletion::is_needed;
-use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
-use crate::{Command, VolumeKey, decide};
 
 /// Each costs as much as an idle volume.
 pub const VOLUMES_MAX: usize = 2000;
@@ -72,51 +69,6 @@ impl Expiry {
             .filter(|((binned, _), since)| now >= **since + grace(binned));
         due.map(|(entry, _)| *entry).chain(overflow(catalogue)).collect()
     }
-}
-
-/// The snapshots that have to be gone before a command can take new ones. There are none if it would be refused all the same.
-pub fn displaced<'a>(catalogue: &'a Catalogue, command: &Command) -> Vec<&'a SnapshotRecord> {
-    if !matches!(decide(catalogue, command), Err(Refusal::Precondition(_))) {
-        return Vec::new();
-    }
-    let mut leaving: Vec<&SnapshotRecord> = catalogue
-        .volumes
-        .values()
-        .filter(|volume| catalogue.snapshots_of(volume.group).count() >= SNAPSHOTS_MAX)
-        .filter_map(|volume| next_to_leave(catalogue, volume.group))
-        .collect();
-    if leaving.is_empty() {
-        return leaving;
-    }
-    let changes: Vec<Change> = decide(&without(catalogue, &leaving), command)
-        .map(|(_, changes)| changes)
-        .unwrap_or_default();
-    leaving.retain(|old| {
-        changes
-            .iter()
-            .any(|change| matches!(change, Change::Snapshot(new) if new.group == old.group))
-    });
-    leaving
-}
-
-/// A snapshot that is being deleted already, or else the oldest in the bin whose place no clone keeps.
-fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecord> {
-    let is_leaving = |own: &SnapshotRecord| own.phase == SnapshotPhase::Deleting;
-    catalogue
-        .snapshots_of(group)
-        .filter(|own| is_leaving(own) || (own.binned.is_some() && !is_needed(catalogue, group, own.id)))
-        .min_by_key(|own| (!is_leaving(own), own.binned))
-}
-
-/// The catalogue as it is once these snapshots are gone.
-pub fn without(catalogue: &Catalogue, snapshots: &[&SnapshotRecord]) -> Catalogue {
-    let changes: Vec<Change> = snapshots
-        .iter()
-        .map(|own| Change::ForgetSnapshot(own.group, own.id))
-        .collect();
-    let mut after: Catalogue = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
-    after
 }
 
 /// How many of a volume's snapshots the bin may hold.

@@ -24,6 +24,7 @@ pub mod admission;
 mod balance;
 mod cancel;
 mod counts;
+pub mod displacement;
 mod explain;
 mod filling;
 mod follow;

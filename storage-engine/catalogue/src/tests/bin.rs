@@ -7,8 +7,9 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, displaced, evict};
+use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict};
 use crate::commands::deletion::is_needed;
+use crate::planner::displacement::displaced;
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
 use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
 

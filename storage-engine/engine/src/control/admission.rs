@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use cairn_api::ids::LogIndex;
-use cairn_catalogue::bin::{displaced, without};
 use cairn_catalogue::observation::Observation;
+use cairn_catalogue::planner::displacement::{displaced, without};
 use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotRecord, carry_out, decide};
 use tokio::sync::MutexGuard;
 use tonic::Status;

@@ -1,0 +1,58 @@
+//! Which snapshot in the bin yields its place to a new one, when a volume has as many as it can have.
+//!
+//! A deletion into the bin takes no new place, so it never has to be permanent. The command that needs a place is tried first, so that
+//! nothing is purged for one that is refused for another reason.
+
+use cairn_api::ids::GroupId;
+use cairn_core::SNAPSHOTS_MAX;
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Refusal, carry_out};
+use crate::commands::deletion::is_needed;
+use crate::records::{SnapshotPhase, SnapshotRecord};
+use crate::{Command, decide};
+
+/// The snapshots that have to be gone before a command can take new ones. There are none if it would be refused all the same.
+pub fn displaced<'a>(catalogue: &'a Catalogue, command: &Command) -> Vec<&'a SnapshotRecord> {
+    if !matches!(decide(catalogue, command), Err(Refusal::Precondition(_))) {
+        return Vec::new();
+    }
+    let mut leaving: Vec<&SnapshotRecord> = catalogue
+        .volumes
+        .values()
+        .filter(|volume| catalogue.snapshots_of(volume.group).count() >= SNAPSHOTS_MAX)
+        .filter_map(|volume| next_to_leave(catalogue, volume.group))
+        .collect();
+    if leaving.is_empty() {
+        return leaving;
+    }
+    let changes: Vec<Change> = decide(&without(catalogue, &leaving), command)
+        .map(|(_, changes)| changes)
+        .unwrap_or_default();
+    leaving.retain(|old| {
+        changes
+            .iter()
+            .any(|change| matches!(change, Change::Snapshot(new) if new.group == old.group))
+    });
+    leaving
+}
+
+/// A snapshot that is being deleted already, or else the oldest in the bin whose place no clone keeps.
+fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecord> {
+    let is_leaving = |own: &SnapshotRecord| own.phase == SnapshotPhase::Deleting;
+    catalogue
+        .snapshots_of(group)
+        .filter(|own| is_leaving(own) || (own.binned.is_some() && !is_needed(catalogue, group, own.id)))
+        .min_by_key(|own| (!is_leaving(own), own.binned))
+}
+
+/// The catalogue as it is once these snapshots are gone.
+pub fn without(catalogue: &Catalogue, snapshots: &[&SnapshotRecord]) -> Catalogue {
+    let changes: Vec<Change> = snapshots
+        .iter()
+        .map(|own| Change::ForgetSnapshot(own.group, own.id))
+        .collect();
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, &changes);
+    after
+}
