@@ -247,9 +247,16 @@ fn a_primary_without_a_quorum_is_undeleted_with_its_lease() -> Result<()> {
 fn a_standby_of_another_size_is_promoted_only_by_force() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.round().and_then(|_| west.round())?;
-        typed(west.cluster, "volume resize wal --size 16MiB")?;
+        refused(
+            cairn(west.cluster, "volume resize wal --size 16MiB"),
+            4,
+            &["is a standby"],
+        )?;
+        typed(east.cluster, "volume delete wal --force --now")?;
+        typed(east.cluster, "volume create wal --size 4MiB --replicas 1")?;
+        east.ok("set s3/shop data wal")?;
         east.round().and_then(|_| west.round())?;
-        let says: [&str; 2] = ["'wal' has 16 MiB, and its primary 8 MiB", "--force"];
+        let says: [&str; 2] = ["'wal' has 8 MiB, and its primary 4 MiB", "--force"];
         refused(east.copy("demote s3/shop"), 6, &says)?;
         east.ok("demote s3/shop --force")?;
         refused(west.copy("promote s3/shop"), 6, &says)?;

@@ -188,9 +188,9 @@ fn no_overcommit_limit_stops_a_failover() -> Result<()> {
     with_sites(&options, |[east, west], _| {
         east.round().and_then(|_| west.round())?;
         west.cluster.create_volume("other", 700 * MIB)?;
-        let resize: &str = "volume resize data --size 700MiB";
-        ensure!(cairn(west.cluster, resize).run()?.text().contains("overcommit limit"));
-        typed(east.cluster, resize)?;
+        let more = cairn(west.cluster, "volume resize other --size 1392MiB").run()?;
+        ensure!(more.text().contains("overcommit limit"));
+        typed(east.cluster, "volume resize data --size 700MiB")?;
         east.cluster.create_volume("yours", MIB)?;
         east.ok("set s3/shop data wal yours")?;
         east.ok("demote s3/shop")?;
