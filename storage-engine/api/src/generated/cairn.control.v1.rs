@@ -1245,7 +1245,7 @@ pub struct Volume {
     /// Target name. Empty unless the volume is exported over iSCSI.
     #[prost(string, tag = "94")]
     pub iscsi_target: ::prost::alloc::string::String,
-    /// Recycle bin retention; 0 disables the bin. Absent means the engine's default, or 0 for an encrypted volume.
+    /// Recycle bin retention; 0 disables the bin. Absent means the engine's default.
     #[prost(uint64, optional, tag = "95")]
     pub bin_s: ::core::option::Option<u64>,
     #[prost(bool, tag = "96")]
