@@ -4,8 +4,7 @@
 //! and pods that share a PVC join their groups. PVCs that no pod uses stay with those that they were last taken with, since their pod
 //! may start between two of them.
 //!
-//! A generic ephemeral volume is in no group, since no later pod relies on it. Each new pod would otherwise have the whole group backed up
-//! again, and so push its earlier backups out.
+//! A generic ephemeral volume is in no group, since no later pod relies on it.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,7 @@ use kube::{Client, ResourceExt as _};
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Places in a list of PVCs.
-type Set = BTreeSet<usize>;
+pub(crate) type Set = BTreeSet<usize>;
 
 /// Those that run, or are yet to.
 pub(crate) async fn pods(client: &Client, namespace: &str) -> kube::Result<Vec<Pod>> {
@@ -42,7 +41,7 @@ pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
 }
 
 /// Unites the sets that overlap.
-fn join(sets: impl Iterator<Item = Set>) -> Vec<Set> {
+pub(crate) fn join(sets: impl Iterator<Item = Set>) -> Vec<Set> {
     let mut joined: Vec<Set> = Vec::new();
     for set in sets.filter(|set| !set.is_empty()) {
         let touched: Set = joined

@@ -71,7 +71,13 @@ impl Subjects {
 
     #[cfg(test)]
     pub(super) fn with(id: &BackupId, subject: Subject) -> Self {
-        Self([(key(id).unwrap(), (id.clone(), subject))].into())
+        Self::default().and(id, subject)
+    }
+
+    #[cfg(test)]
+    pub(super) fn and(mut self, id: &BackupId, subject: Subject) -> Self {
+        self.0.insert(key(id).unwrap(), (id.clone(), subject));
+        self
     }
 
     pub(super) fn of(&self, id: &BackupId) -> Option<&Subject> {

@@ -4,11 +4,14 @@
 //!
 //! It also has the time for which the backup was due, and the members of a group share the name. If only some of them have it and their
 //! instant cannot be completed, all are backed up again under a later time, which then is the one that each needs.
+//!
+//! PVCs that join a group after its instant are backed up apart, under a later time, until the schedule is due again. Another backup of
+//! the whole group would count against `keep.latest`, so that a PVC for each run of a job would push out the history of the others.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_backup::{BackupId, Listed};
@@ -21,7 +24,7 @@ use super::subjects::Subjects;
 use crate::backup_owner::{BackupOwner, ScheduledName};
 use crate::claims::Claim;
 use crate::crds::{BackupSchedule, Frequency};
-use crate::groups;
+use crate::groups::{self, Set};
 use crate::schedule::{Calendar, ScheduledSnapshot};
 
 const DAY_S: u64 = 86_400;
@@ -36,6 +39,8 @@ pub(super) struct Plan {
     sleepers: Vec<Claim>,
     /// Those that are awake, by their pods.
     groups: Vec<Vec<Claim>>,
+    /// By volume, the earliest time for the name of its next backup.
+    earliest_unix_s: BTreeMap<String, u64>,
     /// The names of those that wait for a confirmation ([`Subjects::is_suspect`]).
     pub(super) suspects: Vec<String>,
     pub(super) subjects: Arc<Subjects>,
@@ -77,6 +82,7 @@ impl Plan {
             groups: (claims.iter().filter(|claim| !claim.is_asleep))
                 .map(|claim| vec![claim.clone()])
                 .collect(),
+            earliest_unix_s: BTreeMap::new(),
             schedule: schedule.clone(),
             calendar,
             is_all_asleep: !claims.is_empty() && claims.iter().all(|claim| claim.is_asleep),
@@ -98,10 +104,48 @@ impl Plan {
         };
         let earlier: Vec<Vec<&str>> = self.claims.iter().filter_map(last_group).collect();
         let found: Vec<Vec<&Claim>> = groups::split(pods, &earlier, &self.claims, |claim| &claim.name);
-        self.groups = found
-            .into_iter()
-            .map(|group| group.into_iter().cloned().collect())
+        self.groups.clear();
+        for group in found {
+            let (taken, waiting): (Vec<Vec<Claim>>, Vec<Claim>) = self.divide(all, &group);
+            let later = taken.iter().map(|others| self.instant(all, others) + 1);
+            let arrivals = waiting
+                .iter()
+                .filter(|claim| !Calendar::is_ahead(claim.since, self.now))
+                .map(|claim| claim.since.as_second().cast_unsigned());
+            let unix_s: u64 = later.chain(arrivals).max().unwrap_or(0);
+            self.earliest_unix_s
+                .extend(waiting.iter().map(|claim| (claim.volume.clone(), unix_s)));
+            self.groups.extend(taken);
+            self.groups.extend((!waiting.is_empty()).then_some(waiting));
+        }
+    }
+
+    /// The parts of a group that have had an instant since the schedule was due, complete or not, and the claims that were in none.
+    fn divide(&self, all: &[Listed], group: &[&Claim]) -> (Vec<Vec<Claim>>, Vec<Claim>) {
+        let (places, due_s) = (|| 0..group.len(), self.due.as_second().cast_unsigned());
+        let served = group
+            .iter()
+            .filter(|claim| self.times(all, claim).iter().any(|unix_s| *unix_s >= due_s));
+        let parts: Vec<Set> = groups::join(served.map(|claim| {
+            // Without its manifest, any of the others may be missing from its instant.
+            let together: Option<&[String]> = self.last_group(all, claim);
+            let is_with = |volume: &String| *volume == claim.volume || together.is_none_or(|own| own.contains(volume));
+            places().filter(|place| is_with(&group[*place].volume)).collect()
+        }));
+        let rest: Set = places()
+            .filter(|place| !parts.iter().any(|part| part.contains(place)))
             .collect();
+        let members = |part: &Set| -> Vec<Claim> { part.iter().map(|place| group[*place].clone()).collect() };
+        (parts.iter().map(members).collect(), members(&rest))
+    }
+
+    /// The times in the names of a claim's backups, without those in the future.
+    fn times(&self, all: &[Listed], claim: &Claim) -> Vec<u64> {
+        self.of(all, &claim.volume)
+            .into_iter()
+            .filter_map(|backup| Some(ScheduledName::parse(&backup.id.name)?.due_unix_s))
+            .filter(|unix_s| !Calendar::is_ahead(time(*unix_s).0, self.now))
+            .collect()
     }
 
     /// The claims that are backed up at one instant.
@@ -119,13 +163,15 @@ impl Plan {
 
     /// The time for which each of a group needs a backup. A member that falls asleep gets a newer backup, so the others need one without it.
     pub(super) fn instant(&self, all: &[Listed], group: &[Claim]) -> u64 {
-        let backups = group.iter().flat_map(|claim| self.of(all, &claim.volume));
-        let times = backups.filter_map(|backup| Some(ScheduledName::parse(&backup.id.name)?.due_unix_s));
+        let times = group.iter().flat_map(|claim| self.times(all, claim));
+        let earliest = group.iter().filter_map(|claim| self.earliest_unix_s.get(&claim.volume));
         let earlier = group.iter().filter_map(|claim| self.last_group(all, claim)).flatten();
         let departed = earlier.filter_map(|volume| self.sleepers.iter().find(|claim| claim.volume == *volume));
-        times
-            .chain(departed.map(|claim| claim.since.as_second().cast_unsigned()))
-            .filter(|unix_s| !Calendar::is_ahead(time(*unix_s).0, self.now))
+        departed
+            .filter(|claim| !Calendar::is_ahead(claim.since, self.now))
+            .map(|claim| claim.since.as_second().cast_unsigned())
+            .chain(times)
+            .chain(earliest.copied())
             .fold(self.due.as_second().cast_unsigned(), u64::max)
     }
 

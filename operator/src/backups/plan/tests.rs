@@ -153,14 +153,66 @@ fn no_schedule_that_the_schema_accepts_panics_hangs_or_expires_the_newest_backup
     });
 }
 
+fn pod() -> Pod {
+    let volumes = ["a", "b"].map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+    serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap()
+}
+
 /// The same without `together`, for the claims of one pod.
 fn plan_of_pod(day: u64) -> Plan {
-    let volumes = ["a", "b"].map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
-    let pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
     let mut plan: Plan = plan("here", day);
     plan.schedule.spec.together = false;
-    plan.group(&[pod], &[]);
+    plan.group(&[pod()], &[]);
     plan
+}
+
+/// That of day 4, on which `a` was backed up with these volumes.
+fn plan_after(together: &[&str], all: &[Listed]) -> Plan {
+    let subject = Subject {
+        together: together.iter().map(|volume| (*volume).to_owned()).collect(),
+        ..Subject::default()
+    };
+    let mut plan = plan_of_pod(4);
+    plan.subjects = Subjects::with(&all[4].id, subject).into();
+    plan.group(&[pod()], all);
+    plan
+}
+
+#[test]
+fn a_newcomer_is_backed_up_alone_under_another_name_until_the_schedule_is_due() {
+    let all = backups("a", 4);
+    let mut plan = plan_after(&[], &all);
+    let instants: Vec<u64> = plan.groups().iter().map(|group| plan.instant(&all, group)).collect();
+    assert_eq!(instants, [4 * DAY_S, 4 * DAY_S + 1]);
+    assert_eq!(plan.lacking(&all).len(), 1);
+
+    let mut new = backups("b", 4).pop().unwrap();
+    new.id.name = plan.name(instants[1]);
+    let all = [all, vec![new.clone()]].concat();
+    assert!(plan.lacking(&all).is_empty());
+    plan.subjects = Subjects::with(&all[4].id, Subject::default())
+        .and(&new.id, Subject::default())
+        .into();
+    plan.group(&[pod()], &all);
+    assert!(plan.lacking(&all).is_empty(), "its later time is not the group's");
+
+    let mut next = plan_of_pod(5);
+    next.subjects = plan.subjects;
+    next.group(&[pod()], &all);
+    assert_eq!((next.groups().len(), next.lacking(&all).len()), (1, 2));
+}
+
+#[test]
+fn a_member_that_an_instant_lacks_is_no_newcomer() {
+    assert_eq!(plan_after(&["a", "b"], &backups("a", 4)).groups().len(), 1);
+}
+
+#[test]
+fn a_new_claim_without_a_pod_has_no_backup_of_a_time_before_it_existed() {
+    let mut plan = plan_of_pod(4);
+    plan.claims[1].since = plan.now;
+    plan.group(&[], &[]);
+    assert_eq!(plan.instant(&[], &plan.claims[1..]), 4 * DAY_S + 60);
 }
 
 #[test]
