@@ -949,6 +949,7 @@ spec:
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+        - {key: cairn.storage/fenced, operator: Exists, effect: NoSchedule}
       containers:
         - name: operator
           image: localhost/cairn:0.1.0

@@ -100,6 +100,10 @@ affinity:
 tolerations:
   - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
   - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+  {{- /* Only the operator lifts this taint. Its twin with the effect PreferNoSchedule makes such a node the last choice. */}}
+  {{- if eq (index . 1) "operator" }}
+  - {key: cairn.storage/fenced, operator: Exists, effect: NoSchedule}
+  {{- end }}
   {{- range $pod.tolerations }}
   - {{ toJson . }}
   {{- end }}

@@ -9,14 +9,14 @@ use cairn_api::control::{DetachVolumeRequest, GetVolumeRequest, Volume};
 use cairn_api::labels::DRIVER;
 use cairn_client::{Failure, Kind};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 use tonic::Response;
 
 use super::shares;
-use super::taint::{TAINT, is_fenced};
+use super::taint::{is_fenced, taints};
 use super::users::{User, deletable, of_isolated, stuck, users};
 use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
@@ -155,18 +155,9 @@ async fn change_taint(context: &Context, name: &str, fenced: bool) -> Result<(),
     if is_fenced(&node) == fenced {
         return Ok(());
     }
-    let mut taints = node.spec.clone().unwrap_or_default().taints.unwrap_or_default();
-    taints.retain(|taint| taint.key != TAINT);
-    if fenced {
-        taints.push(Taint {
-            key: TAINT.to_owned(),
-            effect: "NoSchedule".to_owned(),
-            ..Taint::default()
-        });
-    }
     let patch = json!({
         "metadata": {"resourceVersion": node.resource_version()},
-        "spec": {"taints": taints},
+        "spec": {"taints": taints(&node, fenced)},
     });
     nodes
         .patch(name, &PatchParams::default(), &Patch::Merge(&patch))

@@ -232,11 +232,6 @@ fn salvage(cluster: &Cluster, intact: &str) -> Result<()> {
         let stranded: String = format!("-l app.kubernetes.io/component!=engine --field-selector spec.nodeName={node}");
         typed(cluster, &format!("delete pods -n {NAMESPACE} {stranded} --force"))?;
     }
-    // Only an operator would lift it, and none can start before.
-    run(
-        cluster,
-        &format!("kubectl taint node {survivor} cairn.storage/fenced- || true"),
-    )?;
     let cairn = |words: &str| patiently(words, || run(cluster, &format!("kubectl cairn {words}")));
     cairn("cluster salvage --yes")?;
     for claim in CLAIMS {
