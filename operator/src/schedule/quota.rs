@@ -1,10 +1,11 @@
 //! Lets a schedule at its tenant's limit take the snapshots after which retention deletes as many.
 //!
-//! A tenant can forge what retention counts. So the limit is passed only from below or at it, and by one snapshot for each PVC.
+//! A tenant can forge what retention counts. So the limit is passed only from below or at it, and by one snapshot for each PVC. Snapshots
+//! grow after they are taken, so their space may be above its limit already, by less than one snapshot of each volume can keep.
 
 use anyhow::Result;
 use cairn_api::control::{Actor, ListTenantsRequest, Tenant};
-use cairn_api::quota::{SNAPSHOT_SPACE, SNAPSHOTS};
+use cairn_api::quota::{CAPACITY, SNAPSHOT_SPACE, SNAPSHOTS};
 use cairn_client::Engines;
 
 use crate::context::Context;
@@ -36,11 +37,12 @@ fn limit(tenant: &Tenant, resource: &str) -> Option<u64> {
 }
 
 fn decide(tenant: &Tenant, count: u64) -> Option<Actor> {
+    let used = |resource: &str| tenant.used.get(resource).copied().unwrap_or(0);
     let exceeds = |resource: &str, more: u64| {
-        let used: u64 = tenant.used.get(resource).copied().unwrap_or(0);
-        limit(tenant, resource).is_some_and(|limit| used.saturating_add(more) > limit)
+        limit(tenant, resource).is_some_and(|limit| used(resource).saturating_add(more) > limit)
     };
-    if exceeds(SNAPSHOTS, 0) {
+    let space_max: Option<u64> = limit(tenant, SNAPSHOT_SPACE).map(|limit| limit.saturating_add(used(CAPACITY)));
+    if exceeds(SNAPSHOTS, 0) || space_max.is_some_and(|max| used(SNAPSHOT_SPACE) >= max) {
         return Some(Actor::Unspecified);
     }
     (exceeds(SNAPSHOTS, count) || exceeds(SNAPSHOT_SPACE, 1)).then_some(Actor::Cairn)
@@ -51,6 +53,26 @@ mod tests {
     use cairn_api::control::Quota;
 
     use super::*;
+
+    #[test]
+    fn snapshot_space_is_passed_by_less_than_the_volumes_hold() {
+        let at = |used: u64| {
+            let quota = Quota {
+                limits: [(SNAPSHOT_SPACE.to_owned(), 100)].into(),
+                ..Quota::default()
+            };
+            let tenant = Tenant {
+                quota: Some(quota),
+                used: [(SNAPSHOT_SPACE.to_owned(), used), (CAPACITY.to_owned(), 30)].into(),
+                ..Tenant::default()
+            };
+            decide(&tenant, 1)
+        };
+        assert_eq!(
+            [99, 100, 129, 130].map(at),
+            [None, Some(Actor::Cairn), Some(Actor::Cairn), Some(Actor::Unspecified)]
+        );
+    }
 
     #[test]
     fn a_limit_is_passed_only_once() {
