@@ -174,6 +174,8 @@ pub struct Observation {
     pub nodes: Vec<NodeReport>,
     /// The disks that serve, with the bytes of data that each takes at most.
     pub capacities: BTreeMap<DiskId, u64>,
+    /// The bytes that the bin has on each of them. They count as free.
+    pub binned: BTreeMap<DiskId, u64>,
     /// Disks that their engines have given up.
     pub failed: BTreeSet<DiskId>,
     /// Disks that serve, and that their engines expect to fail. They take no replicas, and are evacuated.

@@ -163,7 +163,8 @@ pub(super) fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec
             .layout
             .disks
             .values()
-            .filter(|own| is_better(own) && !own.node.drain.is_requested());
+            .filter(|own| is_better(own) && !own.node.drain.is_requested())
+            .filter(|own| !targets.would_crowd_bin(own.disk.id, seen.copied_bytes(group, member)));
         let better: BTreeSet<DiskId> = better.map(|own| own.disk.id).collect();
         targets
             .begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))
@@ -204,6 +205,7 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
             let is_relief: bool = targets.would_fill(member.disk, 0);
             let better: BTreeSet<DiskId> = better
                 .filter(|to| is_relief || !targets.would_fill(*to, stored_bytes))
+                .filter(|to| !targets.would_crowd_bin(*to, stored_bytes))
                 .collect();
             if !better.is_empty()
                 && let Ok(Some((command, to))) =

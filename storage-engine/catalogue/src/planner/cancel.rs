@@ -52,10 +52,8 @@ impl Planner {
                     && !seen.failing.contains(&old.disk);
                 let back =
                     (is_back && self.contested.contains(&joining)).then_some("the lost replica is back and up to date");
-                let is_costly: bool =
-                    is_back && !self.filling.contains(old.disk) && self.optional.is_too_costly(id, own.joining.disk);
-                let costly: Option<&'static str> =
-                    is_costly.then_some("the move is optional, and slows the volume's writes");
+                let costly: Option<&'static str> = (self.optional.why_too_costly(targets, id, own.joining.disk))
+                    .filter(|_| is_back && !self.filling.contains(old.disk));
                 (
                     MaintenanceCommand::CancelMove { group: id, joining }.into(),
                     back.or(costly).or(stuck).or_else(blocking)?,

@@ -38,7 +38,7 @@ pub(super) fn user(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>)
     })
 }
 
-/// The disks on these nodes that a member could move to, without filling them or worsening the spread.
+/// The disks on these nodes that a member could move to, without filling them, crowding the bin or worsening the spread.
 fn disks_for(
     targets: &Targets<'_>,
     group: &Group<'_>,
@@ -47,11 +47,12 @@ fn disks_for(
 ) -> BTreeSet<DiskId> {
     let beside: Vec<&Candidate<'_>> = targets.beside(group, member);
     let shared: Option<(usize, usize)> = targets.layout.disks.get(&member.disk).map(|own| own.shared(&beside));
+    let bytes: u64 = targets.seen.copied_bytes(group, member);
     let disks = targets.layout.disks.values();
     disks
         .filter(|own| is_meant(own.node.id) && !own.node.drain.is_requested() && Some(own.shared(&beside)) <= shared)
         .map(|own| own.disk.id)
-        .filter(|disk| !targets.would_fill(*disk, targets.seen.copied_bytes(group, member)))
+        .filter(|disk| !targets.would_fill(*disk, bytes) && !targets.would_crowd_bin(*disk, bytes))
         .collect()
 }
 

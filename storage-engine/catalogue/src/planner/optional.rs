@@ -1,7 +1,8 @@
-//! Moves that only even out disks or improve locality. They are not worth slowing a volume's writers for long.
+//! Moves that only even out disks or improve locality. They are not worth slowing a volume's writers for long, nor any of the bin.
 //!
 //! Such a move is cancelled, and planned again after the volume's cool-down period. Only the leader that began it knows that it is
-//! optional, so a new leader lets it finish.
+//! optional, so a new leader lets it finish. The disk that receives it cannot tell it from a rebuild, and would purge the bin for it. So
+//! none begins unless it fits beside the bin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId};
 
 use super::Proposal;
+use super::targets::Targets;
 use crate::catalogue::Catalogue;
 use crate::command::Command;
 use crate::observation::Observation;
@@ -46,9 +48,12 @@ impl OptionalMoves {
         });
     }
 
-    pub(super) fn is_too_costly(&self, group: GroupId, to: DiskId) -> bool {
-        self.slowed
-            .get(&(group, to))
-            .is_some_and(|slowed| *slowed >= SLOWING_MAX)
+    pub(super) fn why_too_costly(&self, targets: &Targets<'_>, group: GroupId, to: DiskId) -> Option<&'static str> {
+        if *self.slowed.get(&(group, to))? >= SLOWING_MAX {
+            return Some("the move is optional, and slows the volume's writes");
+        }
+        targets
+            .would_crowd_bin(to, 0)
+            .then_some("the move is optional, and would take space from the bin")
     }
 }

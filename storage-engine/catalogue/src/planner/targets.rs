@@ -356,6 +356,13 @@ impl<'a> Targets<'a> {
         self.free_bytes(disk).saturating_sub(bytes) <= capacity_bytes / 100 * (100 - FILLING_PERCENT)
     }
 
+    /// Whether that work and so many more bytes would take space from the bin, or leave less than the reserve beside it.
+    pub(super) fn would_crowd_bin(&self, disk: DiskId, bytes: u64) -> bool {
+        let [bin_bytes, capacity_bytes]: [u64; 2] =
+            [&self.seen.binned, &self.seen.capacities].map(|all| all.get(&disk).copied().unwrap_or(0));
+        bin_bytes > 0 && self.free_bytes(disk) < bytes + bin_bytes + capacity_bytes / RESERVE
+    }
+
     /// The best of [`Self::candidates`], however busy it is.
     pub(super) fn best(
         &self,

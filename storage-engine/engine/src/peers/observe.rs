@@ -124,6 +124,10 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .flat_map(healthy_disks)
             .map(|(id, disk)| (id, disk.capacity_bytes))
             .collect(),
+        binned: infos()
+            .flat_map(healthy_disks)
+            .map(|(id, disk)| (id, disk.bin_bytes))
+            .collect(),
         failed: infos()
             .flat_map(|info| disks_that(info, api::Disk::has_failed))
             .map(|(id, _)| id)

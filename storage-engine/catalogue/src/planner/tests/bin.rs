@@ -192,3 +192,23 @@ fn the_bin_does_not_lower_the_largest_volume() {
     assert!(empty > GIB && largest(&Scene::new(3, &[&[1_u8, 2, 3][..]; 100])) < empty);
     assert_eq!(largest(&binned(3, &[&[1_u8, 2, 3][..]; 100])), empty);
 }
+
+#[test]
+fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
+    for user in [None, Some(node(4))] {
+        let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+        scene.stored_bytes = GIB / 2;
+        scene.user = user;
+        let full = scene.seen().capacities[&disk(4)];
+        scene.look(0);
+        for (bin_bytes, moves) in [(full, false), (1, true), (full, false)] {
+            scene.binned.insert(disk(4), bin_bytes);
+            // A volume follows its user before the balance begins.
+            for _ in 0..2 {
+                scene.look(if user.is_some() { 400 } else { 1800 });
+            }
+            let is_moving = scene.catalogue.moves().next().is_some();
+            assert_eq!(is_moving, moves, "{user:?}, {bin_bytes}");
+        }
+    }
+}

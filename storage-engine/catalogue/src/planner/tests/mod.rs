@@ -41,6 +41,8 @@ struct Scene {
     stored_bytes: u64,
     /// Volumes that hold another amount, which also counts against their disks' free space.
     written: BTreeMap<GroupId, u64>,
+    /// What the bin has on each disk.
+    binned: BTreeMap<DiskId, u64>,
     /// The node that uses all volumes.
     user: Option<NodeId>,
     is_slowing_writes: bool,
@@ -71,6 +73,7 @@ impl Scene {
             is_slowing_writes: false,
             stored_bytes: 0,
             written: BTreeMap::new(),
+            binned: BTreeMap::new(),
         }
     }
 
@@ -162,6 +165,7 @@ impl Scene {
 
     fn seen(&self) -> Observation {
         let mut seen = Observation {
+            binned: self.binned.clone(),
             failing: self.failing.clone(),
             without_witness: self.without_witness.clone(),
             ..Observation::default()
