@@ -184,10 +184,9 @@ pub fn spare_replica(catalogue: &Catalogue, group: GroupId, disk: DiskId) -> Opt
     let replica: ReplicaId = catalogue
         .volumes
         .get(&group)?
-        .replicas
-        .iter()
+        .members_and_coming()
         .find(|own| own.disk == disk)?
-        .id;
+        .replica;
     shed(catalogue, group, replica).is_ok().then_some(replica)
 }
 

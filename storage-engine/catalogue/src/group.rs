@@ -57,4 +57,9 @@ impl Group<'_> {
         let is_early = replica_move.step < MoveStep::Switch || mutated!(CancelledWhileSwitching);
         is_early && matches!(&replica_move.leaving[..], [only] if self.members.contains(only))
     }
+
+    /// The same, also for a move that only adds a replica.
+    pub(crate) fn can_drop_newcomer(&self, replica_move: &ReplicaMove) -> bool {
+        self.can_cancel(replica_move) || replica_move.leaving.is_empty() && replica_move.step < MoveStep::Switch
+    }
 }

@@ -174,8 +174,20 @@ pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> D
 }
 
 /// Replicas on lost disks go too, and so does a witness that would stand beside a single replica: the rest could not commit without them.
+///
+/// Moves are cancelled first, which is all that a newcomer needs. One that cannot be cancelled keeps every replica.
 pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    let wanted: usize = volume.replicas_wanted();
+    let is_newcomer: bool = volume.member_changes.move_of(replica).is_some();
+    if let Some(before) = catalogue.group(group) {
+        for own in &before.changes.moves {
+            // The replacement of a disk has counted its moves.
+            if before.can_drop_newcomer(own) && catalogue.replaced_disk(own).is_none() {
+                volume.member_changes.cancel(own.joining.replica);
+            }
+        }
+    }
     let (members, changes) = (volume.members(), &volume.member_changes);
     let (mut going, staying): (Vec<Member>, Vec<Member>) = members
         .iter()
@@ -183,8 +195,8 @@ pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) ->
         .partition(|member| member.replica == replica || catalogue.is_given_up(member.disk));
     let copies: usize = staying.iter().filter(|member| !member.is_witness()).count();
     let is_settled: bool = changes.moves.is_empty() && changes.set_aside.is_empty() && !changes.is_salvaging();
-    if !catalogue.is_only_binned(group) || !is_settled || copies == 0 || going.iter().all(|own| own.replica != replica)
-    {
+    let is_known: bool = is_newcomer || going.iter().any(|own| own.replica == replica);
+    if !catalogue.is_only_binned(group) || !is_settled || copies == 0 || !is_known {
         return Err(Refusal::Precondition(format!(
             "volume '{}' cannot spare replica {replica}",
             volume.name
@@ -195,7 +207,7 @@ pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) ->
             .iter()
             .filter(|member| member.is_witness() && copies < WITNESS_COUNT),
     );
-    volume.policy.replicas = u32::try_from(volume.replicas_wanted()).ok();
+    volume.policy.replicas = u32::try_from(wanted).ok();
     for member in going {
         volume.member_changes.dismiss(&members, member);
     }

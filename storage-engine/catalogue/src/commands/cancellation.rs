@@ -18,7 +18,7 @@ use crate::records::{Cluster, VolumeRecord};
 fn without(catalogue: &Catalogue, group: &Group<'_>, moves: &[&ReplicaMove]) -> Option<Change> {
     let mut member_changes: MemberChanges = group.changes.clone();
     for own in moves {
-        if group.can_cancel(own) || own.leaving.is_empty() && own.step < MoveStep::Switch {
+        if group.can_drop_newcomer(own) {
             member_changes.cancel(own.joining.replica);
         } else if own.step > MoveStep::Make {
             // The successor of a failed newcomer has to be made first: the move may turn out to be past withdrawing.

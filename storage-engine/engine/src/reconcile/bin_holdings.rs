@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::history::Point;
-use cairn_api::ids::GroupId;
-use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
+use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_catalogue::{Binned, Catalogue, Item, MoveStep, SnapshotPhase, VolumeRecord};
 use cairn_core::event::{Command, CommandReply};
 use cairn_core::map::SnapshotSpace;
 
@@ -17,7 +17,7 @@ use crate::disks::{DiskThread, ask};
 pub(super) struct Holdings {
     /// What purging each entry may free. Less is found out, and made up for, by the next pass.
     pub(super) entries: BTreeMap<(Binned, Item), u64>,
-    /// The same for volumes whose replicas here are being shed.
+    /// The same for volumes whose replicas here are being shed, or whose moves are about to end.
     pub(super) leaving: BTreeMap<(Binned, Item), u64>,
     /// What all of them free at least.
     pub(super) reclaimable: u64,
@@ -39,12 +39,7 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
         }
         let stored: u64 = status.space.allocated + status.space.snapshots;
         if view.is_only_binned(group) {
-            let stays: bool = view.volumes.get(&group).is_some_and(|volume| {
-                volume
-                    .members_and_coming()
-                    .any(|member| member.replica == status.replica)
-                    && (volume.member_changes.departing.iter()).all(|member| member.replica != status.replica)
-            });
+            let stays: bool = (view.volumes.get(&group)).is_some_and(|volume| is_staying(volume, status.replica));
             let entries = if stays { &mut held.entries } else { &mut held.leaving };
             entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
             held.needed += stored * u64::from(stays);
@@ -64,6 +59,14 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
         }
     }
     Some(held)
+}
+
+/// A move that changes voters is about to end, and until then no replica can be shed. So it is waited for, like a removal.
+fn is_staying(volume: &VolumeRecord, replica: ReplicaId) -> bool {
+    let changes = &volume.member_changes;
+    volume.members_and_coming().any(|member| member.replica == replica)
+        && changes.departing.iter().all(|member| member.replica != replica)
+        && changes.moves.iter().all(|own| own.step < MoveStep::Switch)
 }
 
 /// `counted` is what the snapshots kept a moment before they were listed. One that was deleted in between is not needed either.

@@ -212,3 +212,25 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
         }
     }
 }
+
+#[test]
+fn a_volume_that_moves_sheds_any_replica_and_its_move_is_cancelled() {
+    for (full, left) in [(1, &[2_u8, 3][..]), (2, &[1, 3]), (4, &[1, 2, 3])] {
+        let mut scene = binned(4, &[&[1, 2, 3]]);
+        scene.run(Command::MoveReplica {
+            group: FIRST,
+            replica: spare_replica(&scene.catalogue, FIRST, disk(1)).unwrap(),
+            place: (node(4), disk(4)),
+        });
+        let replica = spare_replica(&scene.catalogue, FIRST, disk(full)).unwrap();
+        let held = [(scene.catalogue.bin()[0], 10)];
+        assert_eq!(
+            give_way(&scene.catalogue, disk(full), held, 10),
+            [Eviction::Shed(FIRST, replica)]
+        );
+        scene.run(Command::Undo(UndoCommand::Shed(FIRST, replica)));
+        settle(&mut scene);
+        assert_eq!(scene.nodes_of(FIRST), left);
+        assert_eq!(scene.catalogue.volumes[&FIRST].replicas_wanted(), 3);
+    }
+}
