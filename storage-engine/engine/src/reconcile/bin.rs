@@ -80,10 +80,12 @@ impl Task for BinDriver {
         }
         let is_empty: bool = self.known.1.is_empty();
         let requests: BTreeMap<DiskId, u64> = std::mem::take(&mut *engine.bin_requests.lock().await);
+        let mut is_counted: bool = false;
         for (disk, thread) in engine.disks.serving() {
             if !thread.is_unresponsive() && !(is_empty && was_empty && thread.stats().bin_bytes == 0) {
                 let evictions = self.look_at(engine, disk, &thread, requests.get(&disk).copied()).await;
                 evict(engine, evictions.unwrap_or_default(), purge::NEEDED).await;
+                is_counted |= thread.stats().bin_bytes > 0;
             }
         }
         if !is_empty && engine.meta.is_leader() && self.expired_at.is_none_or(|at| at.elapsed() >= MEASURE_PAUSE) {
@@ -92,7 +94,7 @@ impl Task for BinDriver {
             let purges = due.into_iter().map(|(binned, item)| Eviction::Purge(binned, item));
             evict(engine, purges.collect(), "the bin has too many entries").await;
         }
-        !is_empty
+        !is_empty || is_counted
     }
 }
 
@@ -135,13 +137,14 @@ impl BinDriver {
             false => Command::InspectOnly(binned.into_iter().collect()),
         };
         let mut held: Holdings = measure(&view, thread, inspection).await?;
+        let purged: u64 = purged_blocks(&view, thread, &space, &held).await?;
         // The bytes of a replica that is about to go must not count as free once they are gone.
-        if is_needed || !held.leaving.is_empty() {
+        if is_needed || purged > 0 || !held.leaving.is_empty() {
             self.measured_at.remove(&disk);
         } else {
             self.measured_at.insert(disk, Instant::now());
         }
-        thread.set_bin_bytes(held.reclaimable * BLOCK_BYTES, space);
+        thread.set_bin_bytes((held.reclaimable + purged) * BLOCK_BYTES, space);
         if is_needed && is_upgraded && self.is_overdue(disk, &space, engine.config.full_wait.max(BIN_WAIT) / 2) {
             (held.needed, held.points) = (space.live_blocks, 0);
             if !held.leaving.is_empty() {
@@ -180,6 +183,27 @@ impl BinDriver {
         };
         is_overdue
     }
+}
+
+/// What has left the bin, but not yet the disk. It goes on counting as free, or the disk would be reported as full meanwhile.
+async fn purged_blocks(
+    view: &Catalogue,
+    thread: &Arc<dyn DiskThread>,
+    space: &SpaceStatus,
+    held: &Holdings,
+) -> Option<u64> {
+    let left_bin: u64 = (thread.stats().bin_bytes / BLOCK_BYTES).saturating_sub(held.reclaimable);
+    if left_bin == 0 {
+        return Some(0);
+    }
+    let all: Holdings = measure(view, thread, Command::Inspect).await?;
+    Some(unfreed_blocks(space, &all).min(left_bin))
+}
+
+/// What is being freed on a disk, apart from replicas that are shed. `all` is of all its replicas.
+fn unfreed_blocks(space: &SpaceStatus, all: &Holdings) -> u64 {
+    let blocks: u64 = (space.live_blocks).saturating_sub(all.needed + all.leaving.values().sum::<u64>());
+    if blocks > UNAPPLIED_BLOCKS { blocks } else { 0 }
 }
 
 /// Tells other disks' engines of the writes that wait for them, and returns what waits for this disk. Nothing in the bin gives way to
@@ -281,6 +305,21 @@ async fn evict(engine: &Arc<Engine>, evictions: Vec<Eviction>, reason: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_was_purged_counts_as_free_until_the_disk_has_dropped_it() {
+        let all = Holdings {
+            needed: 5000,
+            ..Holdings::default()
+        };
+        for (live_blocks, unfreed) in [(9000, 4000), (5010, 0), (4990, 0)] {
+            let space = SpaceStatus {
+                live_blocks,
+                ..SpaceStatus::default()
+            };
+            assert_eq!(unfreed_blocks(&space, &all), unfreed);
+        }
+    }
 
     #[test]
     fn only_what_waits_and_would_then_fit_takes_space() {
