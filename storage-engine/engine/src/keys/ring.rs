@@ -102,6 +102,15 @@ impl Keyring {
         result
     }
 
+    /// The same for a master key that a user may have `asked` for. The refusal of such a name is no fault of the engine: keys that
+    /// volumes use are tried regularly.
+    fn counted_for<T>(&self, asked: Option<&str>, result: Result<T, KeyError>) -> Result<T, KeyError> {
+        if asked.is_some_and(|name| name != self.key_name) && matches!(result, Err(KeyError::Refused { .. })) {
+            return result;
+        }
+        self.counted(result)
+    }
+
     fn of_kind(&self, kind: ServiceKind) -> Result<&Arc<dyn KeyService>, KeyError> {
         let found = self.services.iter().find(|service| service.kind() == kind);
         found.ok_or_else(|| {
@@ -130,7 +139,7 @@ impl Keyring {
         let wrapped = service
             .wrap(key_name.unwrap_or(&self.key_name), envelope.expose())
             .await;
-        self.counted(wrapped)
+        self.counted_for(key_name, wrapped)
     }
 
     pub(super) async fn data_key(&self, owner: Owner, wrapped: &WrappedKey) -> Result<DataKey, KeyError> {
@@ -181,7 +190,7 @@ impl Keyring {
         let shared = service
             .wrap(key_name.unwrap_or(&wrapped.key_name), envelope.expose())
             .await;
-        self.counted(shared)
+        self.counted_for(key_name, shared)
     }
 
     /// Wraps a volume's key under the current version of `key_name`, or of the master key that it has, by the service that
@@ -194,7 +203,8 @@ impl Keyring {
     ) -> Result<Rewrapped, KeyError> {
         refuse_erased(wrapped)?;
         let service = self.preferred()?;
-        let key_name = key_name.unwrap_or(&wrapped.key_name);
+        let asked: Option<&str> = key_name;
+        let key_name = asked.unwrap_or(&wrapped.key_name);
         let is_same_master = (wrapped.service, wrapped.key_name.as_str()) == (service.kind(), key_name);
         if is_same_master && self.counted(service.current_version(key_name).await)? == wrapped.version {
             return Ok(Rewrapped::AsItIs);
@@ -205,7 +215,7 @@ impl Keyring {
         } else {
             service.wrap(key_name, Envelope::new(owner, &key).expose()).await
         };
-        let anew = self.counted(anew)?;
+        let anew = self.counted_for(asked, anew)?;
         if !self.data_key(owner, &anew).await?.is_same(&key) {
             let text = format!(
                 "what {} rewrapped is another key: nothing was changed",

@@ -313,3 +313,19 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
     assert!(keys.look_at_tokens().await <= minute && fresh.look_at_tokens().await <= minute);
     assert_eq!(keys.token_end().map(|end| end.unix_s), Some(ends));
 }
+
+#[tokio::test]
+async fn a_key_name_that_is_refused_is_a_failure_only_if_the_engine_needs_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let ring = ring(key_file(directory.path(), &line(1, 'a')));
+    let wrapped = ring.create(owner(2), None).await.unwrap();
+    ring.create(owner(3), Some("other")).await.unwrap_err();
+    ring.share(owner(2), &wrapped, owner(3), Some("other"))
+        .await
+        .unwrap_err();
+    ring.rewrap(owner(2), &wrapped, Some("other")).await.unwrap_err();
+    assert_eq!(ring.requests().1, 0);
+    key_file(directory.path(), "");
+    ring.create(owner(3), Some("main")).await.unwrap_err();
+    assert_eq!(ring.requests().1, 1);
+}
