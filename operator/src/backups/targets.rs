@@ -215,10 +215,22 @@ fn check_sleepers_once(pod: &Pod, wished: &BackupTarget, target: &Target, worker
     });
 }
 
-/// Also without a scrub, which the target's owner has then turned off.
-fn report_scrubbed(pod: &Pod, repository: &Repository, damage: &[Error], runtime: &tokio::runtime::Handle) {
-    let cluster = runtime.block_on(pod.cluster());
-    if let Err(error) = cluster.and_then(|cluster| Ok(cluster.report_scrubbed(repository, damage)?)) {
+/// Reads what is due of the days without maintenance, and records the scrub. `damage` is that of today's share, or `None` if the target's
+/// owner has turned scrubbing off, which is recorded too.
+fn complete_scrub(
+    pod: &Pod,
+    repository: &Repository,
+    damage: Option<&mut Vec<Error>>,
+    runtime: &tokio::runtime::Handle,
+) {
+    let completed: Result<()> = runtime.block_on(pod.cluster()).and_then(|cluster| {
+        let Some(damage) = damage else {
+            return Ok(cluster.report_scrubbed(repository, &[])?);
+        };
+        damage.extend(cluster.scrub_missed(repository)?);
+        Ok(cluster.report_scrubbed(repository, damage)?)
+    });
+    if let Err(error) = completed {
         tracing::warn!(%error, "`cairn status` may show an earlier state");
     }
 }
@@ -270,8 +282,8 @@ fn maintain(
             }
         };
         let collected = cairn_backup::collect(&repository, IDLE_MAX, false);
-        let damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
-        report_scrubbed(&pod, &repository, damage.as_deref().unwrap_or_default(), runtime);
+        let mut damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
+        complete_scrub(&pod, &repository, damage.as_mut(), runtime);
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");
         match collected {
             Ok(collected) => {
