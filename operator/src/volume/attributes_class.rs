@@ -1,12 +1,19 @@
 //! Notices a VolumeAttributesClass that Kubernetes has dropped from a PVC, as it does by default before 1.34.
 //!
 //! The API server drops the field before any admission or driver sees it. It has recorded who set the field by then, and that record stays.
+//! It has no value, so a field that was set to `""`, or to `null` by a server-side apply, leaves the same record.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
-use kube::ResourceExt;
+use kube::{Client, ResourceExt};
+use serde_json::Value;
+use tokio::sync::OnceCell;
 
 use crate::conditions::{Finding, State};
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The first minor version of Kubernetes that keeps the field by default.
+const MINOR_MIN: u32 = 34;
 
 /// Whether this manager has set a PVC's class.
 pub(super) fn is_set_by(entry: &ManagedFieldsEntry) -> bool {
@@ -14,21 +21,53 @@ pub(super) fn is_set_by(entry: &ManagedFieldsEntry) -> bool {
     fields.is_some_and(|fields| !fields.0["f:spec"]["f:volumeAttributesClassName"].is_null())
 }
 
-/// What to report in place of `taken`, the finding on the volume's other settings.
-pub(super) fn or_dropped(taken: Finding, claim: Option<&PersistentVolumeClaim>) -> Finding {
-    let is_dropped = |claim: &PersistentVolumeClaim| {
-        let is_absent: bool = claim
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.volume_attributes_class_name.is_none());
-        is_absent && claim.managed_fields().iter().any(is_set_by)
+/// Whether the API server keeps the field. It is asked once, so that idle volumes cause no requests.
+async fn is_kept(client: &Client) -> kube::Result<bool> {
+    static IS_KEPT: OnceCell<bool> = OnceCell::const_new();
+    let ask = || async {
+        let minor: String = client.apiserver_version().await?.minor;
+        let minor: Option<u32> = minor.trim_end_matches('+').parse().ok();
+        Ok::<bool, kube::Error>(minor >= Some(MINOR_MIN))
     };
-    if taken.state != State::Good || !claim.is_some_and(is_dropped) {
-        return taken;
+    IS_KEPT.get_or_try_init(ask).await.copied()
+}
+
+/// Whether the manifest that was last applied has the field without a class in it.
+fn is_applied_empty(claim: &PersistentVolumeClaim) -> bool {
+    let applied: Option<&String> = claim.annotations().get(LAST_APPLIED);
+    let applied: Value = applied
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    let class: Option<&Value> = applied.pointer("/spec/volumeAttributesClassName");
+    class.is_some_and(|class| class.as_str().is_none_or(str::is_empty))
+}
+
+/// Where the API server keeps the field, a server-side apply that has left none has set it to `null`.
+fn is_dropped(claim: &PersistentVolumeClaim, is_kept: bool) -> bool {
+    let is_absent: bool = claim
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.volume_attributes_class_name.is_none());
+    let has_named_one =
+        |entry: &ManagedFieldsEntry| is_set_by(entry) && !(is_kept && entry.operation.as_deref() == Some("Apply"));
+    is_absent && claim.managed_fields().iter().any(has_named_one) && !is_applied_empty(claim)
+}
+
+/// What to report in place of `taken`, the finding on the volume's other settings.
+pub(super) async fn or_dropped(
+    client: &Client,
+    taken: Finding,
+    claim: Option<&PersistentVolumeClaim>,
+) -> kube::Result<Finding> {
+    let Some(claim) = claim.filter(|claim| taken.state == State::Good && is_dropped(claim, false)) else {
+        return Ok(taken);
+    };
+    if !is_dropped(claim, is_kept(client).await?) {
+        return Ok(taken);
     }
     let message: &str = "Kubernetes has dropped the PVC's volumeAttributesClassName, so the volume lacks that class's settings: \
-        it needs Kubernetes 1.34. Until then, use a StorageClass or `cairn volume set`";
-    Finding::new(taken.about, State::Bad, "AttributesClassIgnored", message)
+        it needs Kubernetes 1.34. Until then, use a StorageClass or `cairn volume set`. If the field was empty, nothing is missing";
+    Ok(Finding::new(taken.about, State::Bad, "AttributesClassIgnored", message))
 }
 
 #[cfg(test)]
@@ -40,15 +79,31 @@ mod tests {
     #[test]
     fn a_class_that_was_set_and_is_absent_is_reported() {
         for (field, class, expected) in [
-            ("f:volumeAttributesClassName", None, "AttributesClassIgnored"),
-            ("f:volumeAttributesClassName", Some("fast"), "Taken"),
-            ("f:storageClassName", None, "Taken"),
+            ("f:volumeAttributesClassName", None, true),
+            ("f:volumeAttributesClassName", Some("fast"), false),
+            ("f:storageClassName", None, false),
         ] {
             let metadata = json!({"managedFields": [{"fieldsV1": {"f:spec": {field: {}}}}]});
             let claim =
                 from_value(json!({"metadata": metadata, "spec": {"volumeAttributesClassName": class}})).unwrap();
-            let taken = Finding::new("WishesTaken", State::Good, "Taken", "");
-            assert_eq!(or_dropped(taken, Some(&claim)).reason, expected);
+            assert_eq!(is_dropped(&claim, false), expected);
+        }
+    }
+
+    #[test]
+    fn a_field_that_was_applied_empty_is_no_class() {
+        for (operation, spec, is_kept, expected) in [
+            ("Update", json!({"volumeAttributesClassName": ""}), false, false),
+            ("Apply", json!({"volumeAttributesClassName": null}), false, false),
+            ("Update", json!({"volumeAttributesClassName": "fast"}), true, true),
+            ("Apply", json!({}), true, false),
+            ("Apply", json!({}), false, true),
+        ] {
+            let entry = json!({"operation": operation, "fieldsV1": {"f:spec": {"f:volumeAttributesClassName": {}}}});
+            let applied = json!({"spec": spec}).to_string();
+            let metadata = json!({"managedFields": [entry], "annotations": {LAST_APPLIED: applied}});
+            let claim = from_value(json!({"metadata": metadata, "spec": {}})).unwrap();
+            assert_eq!(is_dropped(&claim, is_kept), expected, "{operation} {applied}");
         }
     }
 }

@@ -184,9 +184,11 @@ async fn look_at(
     let findings: [Finding; 4] = [
         status::placed(volume, health_report.health.as_ref()),
         attributes_class::or_dropped(
+            &context.client,
             spec::apply(context, health_report, volume, &mirror.spec, exported.err()).await,
             claims.bound(volume).map(|(_, claim)| claim),
-        ),
+        )
+        .await?,
         room,
         status::healthy(volume),
     ];
