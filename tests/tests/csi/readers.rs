@@ -62,10 +62,16 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() 
         ensure!(refusal.contains("is attached for writing"), "{refusal}");
         cluster.json(&["volume", "detach", "copy", "--force"])?;
         pods[0].start()?;
-        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        pods[1].start()?;
+        cluster.json(&["volume", "detach", "copy", "--client", "node-1"])?;
         pods[0].start()?;
+        pods[1].stop()?;
         let refusal = attach().run()?.text();
         ensure!(refusal.contains("is mounted read-only on"), "staged again: {refusal}");
+        let mut reader = Client::connect(&cluster.engines[0].nbd_unix(), "copy,access=read")?;
+        reader.read(0, 4096)?;
+        cluster.json(&["volume", "detach", "copy", "--force"])?;
+        ensure!(reader.read(0, 4096).is_err(), "a detached reader goes on");
         pods[0].stop()
     })
 }

@@ -8,7 +8,7 @@ use cairn_api::features::Feature;
 use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
-use cairn_core::event::{AttachmentChange, Command as CoreCommand};
+use cairn_core::event::{AttachmentChange, Command as CoreCommand, Standing};
 use tonic::{Code, Request, Response, Status};
 
 use crate::peers::attachment::{self, hand};
@@ -191,6 +191,11 @@ async fn withdraw(engine: &Arc<Engine>, request: api::DetachVolumeRequest) -> Re
     if client.is_none() && !request.force {
         return Err(Status::failed_precondition(volume.sharing.obstacle(&volume.name)));
     }
+    let had_readers: bool = !volume.sharing.readers.is_empty();
+    if had_readers && client.is_none() {
+        // Before any writer can attach, and while a retry still finds the readers.
+        end_readers(engine, &volume, fence(engine, &volume).await?).await?;
+    }
     if client.is_none() || volume.sharing.iscsi.is_none() {
         volume = commit(engine, volume.group, SharingChange::Detach(client)).await?;
     }
@@ -202,7 +207,23 @@ async fn withdraw(engine: &Arc<Engine>, request: api::DetachVolumeRequest) -> Re
         }
         epoch => epoch,
     };
+    // Kubernetes detaches an unreachable node by its name, and that node may still be reading.
+    if had_readers && !volume.sharing.is_active() {
+        end_readers(engine, &volume, epoch).await?;
+    }
     Ok(api::DetachVolumeReply { epoch })
+}
+
+/// Makes the connections from before `epoch` fail, as a revert does: a writer may now change what their clients have cached.
+async fn end_readers(engine: &Engine, volume: &VolumeRecord, epoch: u64) -> Result<(), Status> {
+    if !standing::is_kept(engine, &engine.meta.view()) {
+        return Ok(());
+    }
+    let bounds: Standing = Standing {
+        rewritten_at: Epoch(epoch),
+        ..Standing::default()
+    };
+    standing::record(engine, volume, bounds).await
 }
 
 /// The reply to `client`, unless another change has overtaken its own.
