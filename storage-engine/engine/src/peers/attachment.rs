@@ -39,7 +39,12 @@ pub(crate) async fn hand(
         Ok(CommandReply::Attached(epoch)) => Ok(epoch),
         Ok(_) => Err(Status::internal("the disk's thread answered something else")),
         Err(AskError::Core(CommandError::Refused(reason))) => {
-            let reason = with_names(engine, reason);
+            // A term's id is nobody's name.
+            let term: String = ClientId::of_term(volume.sharing.term).to_holder().to_string();
+            let reason: String = match volume.sharing.is_active() && reason.contains(&term) {
+                true => volume.sharing.obstacle(name),
+                false => with_names(engine, reason),
+            };
             Err(Status::failed_precondition(format!(
                 "volume '{name}' was not {doing}: {reason}"
             )))

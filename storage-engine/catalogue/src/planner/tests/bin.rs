@@ -207,7 +207,7 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
             for _ in 0..2 {
                 scene.look(if user.is_some() { 400 } else { 1800 });
             }
-            let is_moving = scene.catalogue.moves().next().is_some();
+            let is_moving = scene.catalogue.moves().any(|(group, _)| group != GroupId::META);
             assert_eq!(is_moving, moves, "{user:?}, {bin_bytes}");
         }
     }
