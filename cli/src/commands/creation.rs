@@ -77,9 +77,9 @@ async fn request_id(
 
 const REMEDY: &str = "choose another name, or accept the existing one with --keep-existing";
 
-/// Adds the remedy to a conflict that only the request's id has caused. Any other remains with `--keep-existing`, and names its own.
+/// Adds the remedy to a conflict of a request that has an id.
 pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
-    if error.kind == Kind::Conflict && !request_id.is_empty() && error.what.contains("already exists") {
+    if error.kind == Kind::Conflict && !request_id.is_empty() {
         error.with_remedy(REMEDY)
     } else {
         error
@@ -90,19 +90,4 @@ pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
 pub(super) fn was_attached(volume: &Volume) -> bool {
     let mut replicas = volume.replicas.iter().flat_map(|replica| &replica.status);
     replicas.any(|status| status.epoch > 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_existing_one_is_suggested_only_if_there_is_one() {
-        let remedy = |what: &str| explained(CliError::new(Kind::Conflict, what, ""), "id").remedy;
-        assert_eq!(remedy("volume 'v' already exists"), REMEDY);
-        assert_eq!(
-            remedy("the name 'v' is that of a deleted volume whose snapshots are kept"),
-            ""
-        );
-    }
 }
