@@ -129,6 +129,9 @@ pub struct UndoArgs {
     /// Revert the data to this time or snapshot; without --to-revision, the pod template stays
     #[arg(long, value_name = "SNAPSHOT|TIME")]
     pub to: Option<String>,
+    /// With --to: revert even if the PVCs of a pod go back to different instants; a database on them may not recover
+    #[arg(long, requires = "to")]
+    pub allow_different_instants: bool,
     /// Show what would change; changes nothing
     #[arg(long)]
     pub dry_run: bool,

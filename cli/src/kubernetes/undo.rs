@@ -11,6 +11,8 @@ use crate::output::{Output, confirms, remark};
 use crate::views::{RevertView, RollbackView, View as _};
 
 const KIND: &str = "WorkloadRollback";
+/// The CRD of release 0.1.0 refuses this field, so it is left out unless it is true.
+const DIFFERENT_INSTANTS: &str = "allowDifferentInstants";
 
 pub(crate) fn run(global: &GlobalArgs, args: &UndoArgs) -> Result<(), CliError> {
     let kubectl: Kubectl = args
@@ -20,12 +22,16 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndoArgs) -> Result<(), CliError> 
             kubectl.in_namespace(namespace)
         });
     let workload: Value = find(&kubectl, &args.workload)?;
-    let spec: Value = json!({
+    let mut spec: Value = json!({
         "kind": workload["kind"], "name": name(&workload), "force": args.force, "confirmed": args.yes && !args.dry_run,
         "revision": args.to_revision.as_deref().unwrap_or_default(), "to": moments::absolute(args.to.as_deref().unwrap_or_default()),
     });
+    if args.allow_different_instants {
+        spec[DIFFERENT_INSTANTS] = json!(true);
+    }
     let is_same = |other: &Value| {
         !args.dry_run
+            && (other[DIFFERENT_INSTANTS] == true) == args.allow_different_instants
             && ["kind", "name", "force", "revision", "to"]
                 .iter()
                 .all(|field| other[field] == spec[field])

@@ -57,10 +57,14 @@ pub(crate) struct VolumeRevertSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub(crate) snapshot: Option<String>,
-    /// More PVCs, of which all are reverted or none. They need snapshots of the same name, as a group snapshot gives them.
+    /// More PVCs, of which all are reverted or none. Each goes back to its own snapshot of that name, or to its own last
+    /// recovery point or snapshot by that time. These must be of one instant, as those of a group snapshot are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), inner(length(min = 1, max = 253)))]
     pub(crate) other_claims: Vec<String>,
+    /// Revert even if the PVCs go back to different instants. A database on several of them may then not recover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_different_instants: bool,
     /// Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims,
     /// and otherwise to keep them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

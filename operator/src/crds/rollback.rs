@@ -38,7 +38,8 @@ pub(crate) enum WorkloadKind {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(
     "self.kind == oldSelf.kind && self.name == oldSelf.name && self.revision == oldSelf.revision && self.to == oldSelf.to \
-    && self.force == oldSelf.force && (self.confirmed || !oldSelf.confirmed)"
+    && self.force == oldSelf.force && self.allowDifferentInstants == oldSelf.allowDifferentInstants \
+    && (self.confirmed || !oldSelf.confirmed)"
 ).message("a WorkloadRollback can only be confirmed: delete it, or create another one"))]
 pub(crate) struct WorkloadRollbackSpec {
     /// The workload's kind.
@@ -57,6 +58,9 @@ pub(crate) struct WorkloadRollbackSpec {
     /// Go to the previous revision, even if the workload was rolled back from it.
     #[serde(default)]
     pub(crate) force: bool,
+    /// With to: revert even if the PVCs of a pod go back to different instants. A database on several of them may then not recover.
+    #[serde(default)]
+    pub(crate) allow_different_instants: bool,
     /// Carry the plan out. Until then nothing changes, and after an hour the request fails.
     #[serde(default)]
     pub(crate) confirmed: bool,

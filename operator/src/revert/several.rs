@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::target;
 use crate::context::Error;
-use crate::crds::{Phase, Progress, VolumeRevert, VolumeRevertStatus};
+use crate::crds::{ClaimRevert, Phase, Progress, VolumeRevert, VolumeRevertStatus};
 use crate::objects::{Objects, name, uses};
+use crate::undo::instants;
 use crate::undo::pending::{FAILED, REVERTED, REVERTING};
 use crate::undo::request::{Pass, Request, Step, misplaced};
 use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
@@ -70,7 +71,11 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
         members.push(Member::find(pass, claim, "", &to).await?);
     }
     let group: Group<'_> = Group { pass, members };
-    status.reverts = group.plan(false).await?;
+    let reverts: Vec<ClaimRevert> = group.plan(false).await?;
+    if !object.spec.allow_different_instants {
+        instants::require_one(&group, &reverts, |_, _| true, "set allowDifferentInstants: true").await?;
+    }
+    status.reverts = reverts;
     group.keep(object.spec.keep_days.unwrap_or(KEEP_DAYS)).await?;
     Ok(Step::Next(Phase::Planned))
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`request`] | takes a request through its phases |
 //! | [`reverts`] | reverts all of some volumes, or none |
+//! | [`instants`] | refuses targets that are not of one instant |
 //! | [`pending`] | tells whether a `VolumeRevert` has yet to act |
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
@@ -13,6 +14,7 @@
 
 mod crash;
 mod expiry;
+pub(crate) mod instants;
 mod loan;
 pub(crate) mod pending;
 pub(crate) mod request;

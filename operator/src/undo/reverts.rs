@@ -5,7 +5,7 @@
 
 use cairn_api::control::{
     AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetSnapshotRequest, GetVolumeRequest,
-    ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Volume,
+    ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Snapshot, Volume,
 };
 use cairn_api::history::{REVERT_HOLDER, UNDO_PREFIX};
 use cairn_api::reason::Reason;
@@ -75,6 +75,10 @@ pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failur
 }
 
 pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<bool, Failure> {
+    Ok(find_snapshot(engines, volume, name).await?.is_some())
+}
+
+pub(super) async fn find_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<Option<Snapshot>, Failure> {
     let request: GetSnapshotRequest = GetSnapshotRequest {
         volume: volume.to_owned(),
         name: name.to_owned(),
@@ -85,8 +89,8 @@ pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) ->
         })
         .await
     {
-        Err(failure) if failure.kind == Kind::NotFound => Ok(false),
-        found => found.map(|_| true),
+        Err(failure) if failure.kind == Kind::NotFound => Ok(None),
+        found => found.map(|reply| Some(reply.into_inner())),
     }
 }
 

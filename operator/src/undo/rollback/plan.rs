@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 
 use super::history::{self, Doubt, Trail};
 use super::revisions::{self, Revision, images};
-use super::workload::{Workload, volumes_of};
+use super::workload::{Workload, share_a_pod, volumes_of};
 use crate::context::Error;
 use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
 use crate::objects::name;
+use crate::undo::instants;
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts::{Group, Member, snapshot_names};
 use crate::volume::rollout;
@@ -340,7 +341,14 @@ pub(super) async fn make(
     }
     require_sole_user(workload)?;
     workload.set_template(template, true).await?;
-    plan.reverts = Group { pass, members }.plan(!spec.confirmed).await?;
+    let group: Group<'_> = Group { pass, members };
+    plan.reverts = group.plan(!spec.confirmed).await?;
+    // Without `to`, each PVC goes back to a pod's start, when the pod before it had stopped.
+    if !spec.to.is_empty() && !spec.allow_different_instants {
+        let belong_together = |one: &str, other: &str| share_a_pod(&workload.object, one, other);
+        let consent: &str = "add --allow-different-instants";
+        instants::require_one(&group, &plan.reverts, belong_together, consent).await?;
+    }
     plan.reverts.extend(staying.into_iter().map(|own| ClaimRevert {
         claim: own.claim,
         volume: own.volume.name,

@@ -51,12 +51,24 @@ fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
     let is_named = |volume: &Value| {
         volume["persistentVolumeClaim"]["claimName"] == claim && volume["persistentVolumeClaim"]["readOnly"] != true
     };
-    let is_from = |template: &Value| {
-        let ordinal: Option<&str> = claim.strip_prefix(&format!("{}-{}-", name(template), name(workload)));
-        ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+    volumes_of(workload, pod_template).any(is_named) || ordinal(workload, claim).is_some()
+}
+
+/// The pod for which a claim template has made this PVC, if one has.
+fn ordinal(workload: &Value, claim: &str) -> Option<u32> {
+    let of = |template: &Value| -> Option<u32> {
+        claim
+            .strip_prefix(&format!("{}-{}-", name(template), name(workload)))?
+            .parse()
+            .ok()
     };
-    volumes_of(workload, pod_template).any(is_named)
-        || items(&workload["spec"]["volumeClaimTemplates"]).iter().any(is_from)
+    items(&workload["spec"]["volumeClaimTemplates"]).iter().find_map(of)
+}
+
+/// Whether one pod has both of these PVCs of the workload. Every pod has those that the pod template names.
+pub(super) fn share_a_pod(workload: &Value, one: &str, other: &str) -> bool {
+    let ordinals: Option<(u32, u32)> = ordinal(workload, one).zip(ordinal(workload, other));
+    ordinals.is_none_or(|(one, other)| one == other)
 }
 
 impl Workload {
@@ -245,6 +257,16 @@ mod tests {
         assert_eq!(
             ["data", "data-db-0", "wal"].map(|claim| writes(&set, &template, claim)),
             [false, true, true]
+        );
+    }
+
+    #[test]
+    fn the_pvcs_of_different_ordinals_share_no_pod() {
+        let templates = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
+        let workload = json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": templates}});
+        assert_eq!(
+            ["wal-db-0", "shared", "wal-db-1", "data-db-1"].map(|other| share_a_pod(&workload, "data-db-0", other)),
+            [true, true, false, false]
         );
     }
 }

@@ -117,6 +117,19 @@ pub(super) fn both_claims(db: &mut Database<'_>) -> Result<()> {
         ),
     )?;
     db.kubectl("exec db-0 -- psql -c 'delete from orders' -c checkpoint")?;
+    for claim in ["data-db-0", "wal"] {
+        run(
+            db.cluster,
+            &format!("kubectl cairn snapshot create {}/{claim} --name apart", db.namespace),
+        )?;
+    }
+    db.cairn(&format!("{UNDO} --to apart"), 1, &["not taken at one instant"])?;
+    for claim in ["data-db-0", "wal"] {
+        run(
+            db.cluster,
+            &format!("kubectl cairn snapshot delete {}/{claim}@apart --now", db.namespace),
+        )?;
+    }
     let spec: Value = json!({"claim": "data-db-0", "otherClaims": ["wal"], "snapshot": "noon"});
     db.create("VolumeRevert", &spec)?;
     db.until("get volumerevert it -o wide | grep 'uses a PVC'")?;
