@@ -11,6 +11,7 @@ use super::parameters::own;
 const FREEZE: &str = "freeze";
 const TARGET: &str = "target";
 const RATE: &str = "mibPerSecond";
+pub(super) const ALLOW_LOST: &str = "allowLostBlocks";
 
 /// What a class asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub(super) struct BackupClass {
     pub(super) namespace: String,
     /// The read rate. Without one, a backup gives way to clients.
     pub(super) bytes_per_s: Option<u64>,
+    /// Whether a backup that lacks lost blocks becomes ready.
+    pub(super) allows_lost_blocks: bool,
 }
 
 impl SnapshotClass {
@@ -49,9 +52,11 @@ impl SnapshotClass {
                     Ok(mib) if target.is_some() => bytes_per_s = Some(u64::from(mib.get()) << 20),
                     _ => return refuse("it must be a positive integer, in a class with a 'target'"),
                 },
+                (ALLOW_LOST, "true" | "false") if target.is_some() => {}
+                (ALLOW_LOST, _) => return refuse("it must be 'true' or 'false', in a class with a 'target'"),
                 _ => {
                     return Err(Status::invalid_argument(format!(
-                        "the snapshot class has a parameter '{name}': the valid ones are '{FREEZE}', '{TARGET}', '{RATE}'"
+                        "the snapshot class has a parameter '{name}': the valid ones are '{FREEZE}', '{TARGET}', '{RATE}', '{ALLOW_LOST}'"
                     )));
                 }
             }
@@ -66,6 +71,7 @@ impl SnapshotClass {
                 target,
                 namespace,
                 bytes_per_s,
+                allows_lost_blocks: given.get(ALLOW_LOST).is_some_and(|value| value == "true"),
             }),
             None => Self::Local(freeze),
         })
@@ -92,13 +98,16 @@ mod tests {
             Some(SnapshotClass::Backup(BackupClass {
                 target: "vault".to_owned(),
                 namespace: "shop".to_owned(),
-                bytes_per_s: Some(50 << 20)
+                bytes_per_s: Some(50 << 20),
+                allows_lost_blocks: false,
             }))
         );
         for wrong in [
             "frieze=never",
             "freeze=yes",
             "mibPerSecond=50",
+            "allowLostBlocks=true",
+            "target=vault allowLostBlocks=yes",
             "target=vault freeze=required",
             "target=vault mibPerSecond=0",
             "target=vault mibPerSecond=50Mi",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Controller, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, Controller, keys, rot, wait};
 use tokio::runtime::Runtime;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -16,7 +16,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, alone, files, json, listed, noisy, read};
+use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -108,6 +108,38 @@ fn outcome(runtime: &Runtime, client: &ControllerClient<Channel>) -> Result<Code
                 .context("it runs"),
             Err(status) => Ok(status.code()),
         }
+    })
+}
+
+#[test]
+fn a_backup_that_lacks_lost_blocks_fails_unless_its_class_accepts_it() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        cluster.create_volume("secret", MIB)?;
+        for number in [1, 2] {
+            write(cluster, 0, "secret", number, &rot::marked(number))?;
+        }
+        rot::corrupt(&cluster.engines[0].config.disks[0], &rot::marked(1))?;
+        cairn(
+            cluster,
+            &format!("disk scrub {} --rate 1GiB --wait", cluster.disk_id(0)?),
+        )
+        .run()?;
+        await_volume(cluster, "secret", |volume| volume["lost"]["bytes"] == 4096)?;
+        let (controller, runtime, client) = connect(cluster)?;
+        ensure!(outcome(&runtime, &client)? == Code::DataLoss);
+        drop(controller);
+
+        let (_controller, runtime, channel) = start(cluster)?;
+        let mut client = ControllerClient::new(channel);
+        ensure!(outcome(&runtime, &client)? == Code::DataLoss);
+        runtime.block_on(client.create_volume(volume_of_backup("rest", HANDLE)))?;
+        let mut request = backup_request();
+        request
+            .parameters
+            .insert("allowLostBlocks".to_owned(), "true".to_owned());
+        let made = runtime.block_on(client.create_snapshot(request))?.into_inner();
+        ensure!(made.snapshot.is_some_and(|made| made.ready_to_use));
+        Ok(())
     })
 }
 

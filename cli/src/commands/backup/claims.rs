@@ -369,7 +369,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
                 id: id.clone(),
                 origin: Origin::of(subject),
                 data_bytes: manifest.data_bytes(),
-                lack: lost::lack(id, &manifest),
+                lack: manifest.lack(id),
                 labels: subject.labels.clone(),
                 together: subject.together.iter().cloned().collect(),
                 corrupt: corrupt.iter().find(is_newer).map(|id| (*id).clone()),

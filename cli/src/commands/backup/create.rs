@@ -79,7 +79,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .map(|made| BackupView::made(&args.to, &made.backup.id, &made.backup.manifest))
             .collect(),
     })?;
-    let lack = |Made { backup, .. }: &Made| lost::lack(&backup.id, &backup.manifest);
+    let lack = |Made { backup, .. }: &Made| backup.manifest.lack(&backup.id);
     lost::refuse(made.iter().filter_map(lack), lost::SAVED)
 }
 

@@ -127,5 +127,5 @@ pub(super) fn verify(
     let mut view = BackupView::made(&path.target, &id, &manifest);
     view.listed.verified_unix_s = Some(now_unix_s());
     job.output.show(&view)?;
-    lost::refuse(lost::lack(&id, &manifest), lost::SAVED)
+    lost::refuse(manifest.lack(&id), lost::SAVED)
 }

@@ -1,8 +1,5 @@
 //! The exit status of the commands that make, verify or restore backups that lack blocks.
 
-use cairn_api::units::ByteSize;
-use cairn_backup::{BackupId, Manifest};
-
 use crate::error::CliError;
 
 /// What happens to a restored volume.
@@ -10,13 +7,7 @@ pub(super) const RESTORED: &str = "the rest is restored; reads of those blocks f
 /// What can be done about the next backup.
 pub(super) const SAVED: &str = "the rest is saved; keep the last complete backup, and see `cairn runbook BlocksLost`";
 
-/// Says what a backup lacks, if anything.
-pub(super) fn lack(id: &BackupId, manifest: &Manifest) -> Option<String> {
-    let bytes: ByteSize = ByteSize(manifest.lost.bytes());
-    (bytes.0 > 0).then(|| format!("backup {id} is incomplete: it lacks {bytes} of blocks that its volume had lost"))
-}
-
-/// Fails if there is any such sentence. It comes last, when all else is done and shown.
+/// Fails if anything is lacking. It comes last, when all else is done and shown.
 pub(super) fn refuse(lacks: impl IntoIterator<Item = String>, remedy: &str) -> Result<(), CliError> {
     let lacks: Vec<String> = lacks.into_iter().collect();
     match lacks.is_empty() {

@@ -62,7 +62,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             origin.backup, manifest.subject.cluster
         ));
     }
-    let lack: Option<String> = lost::lack(&origin.backup, &manifest);
+    let lack: Option<String> = manifest.lack(&origin.backup);
     if !args.no_wait && !is_whole(&volume) {
         lack.iter().for_each(|lack| remark(&format!("warning: {lack}")));
         remark(&format!(

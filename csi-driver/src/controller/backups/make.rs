@@ -11,7 +11,7 @@ use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Order, Reposi
 use tonic::Status;
 
 use super::{Backups, Member, check_together, committed, status};
-use crate::controller::snapshot_class::BackupClass;
+use crate::controller::snapshot_class::{ALLOW_LOST, BackupClass};
 use crate::protocol::csi;
 
 impl Backups {
@@ -52,19 +52,43 @@ impl Backups {
             left.iter()
                 .try_for_each(|(path, snapshot)| copy(cluster, repository, &order, path, snapshot))
         });
-        let is_ready: bool = is_committed || self.jobs.pursue(&class.namespace, &ids, job).await?;
+        let is_done: bool = is_committed || self.jobs.pursue(&class.namespace, &ids, job).await?;
+        let lack: Option<String> = match is_done && !class.allows_lost_blocks {
+            true => own.lack(&paths).await?,
+            false => None,
+        };
         let mut snapshots: Vec<csi::Snapshot> = Vec::new();
         for (path, member) in paths.iter().zip(&members) {
             let mut snapshot: csi::Snapshot = member
                 .told(path)
                 .ok_or_else(|| Status::internal(format!("backup {path} has no snapshot")))?;
-            if is_ready {
-                snapshot.ready_to_use = true;
+            if is_done {
+                snapshot.ready_to_use = lack.is_none();
                 self.forget_cut(path).await;
             }
             snapshots.push(snapshot);
         }
-        Ok(snapshots)
+        // The call that has made the backups still returns their ids. Without those, Kubernetes could not delete them.
+        match lack.filter(|_| is_committed) {
+            Some(lack) => Err(Status::data_loss(format!(
+                "{lack}. The rest can be restored, and a snapshot class with {ALLOW_LOST}: \"true\" accepts such a backup"
+            ))),
+            None => Ok(snapshots),
+        }
+    }
+
+    /// What these committed backups lack, if anything.
+    async fn lack(&self, paths: &[BackupPath]) -> Result<Option<String>, Status> {
+        let group: Vec<BackupPath> = paths.to_vec();
+        self.ask(&paths[0], move |_, repository, _| {
+            let mut lacks: Vec<String> = Vec::new();
+            for path in &group {
+                let id: BackupId = path.find(repository)?;
+                lacks.extend(repository.manifest(&id)?.lack(&id));
+            }
+            Ok((!lacks.is_empty()).then(|| lacks.join("; ")))
+        })
+        .await
     }
 
     /// Checks the members that are committed, and sees to it that the others have snapshots.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_api::units::ByteSize;
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -10,7 +11,7 @@ use super::BLOCK_BYTES;
 use super::extent::Extent;
 use super::keys::Digest;
 use super::lost::Lost;
-use super::names::{Id, ObjectId};
+use super::names::{BackupId, Id, ObjectId};
 use crate::mutation::Mutation;
 
 /// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
@@ -126,6 +127,12 @@ impl<'de> Deserialize<'de> for Manifest {
 }
 
 impl Manifest {
+    /// Says what the backup lacks, if anything.
+    pub fn lack(&self, id: &BackupId) -> Option<String> {
+        let bytes: ByteSize = ByteSize(self.lost.bytes());
+        (bytes.0 > 0).then(|| format!("backup {id} is incomplete: it lacks {bytes} of blocks that its volume had lost"))
+    }
+
     /// The blocks that both lack, if they are known to be the same versions of those blocks.
     pub(crate) fn lost_in_common(&self, other: &Self) -> Lost {
         if Mutation::LostVersionIgnored.is_on() {
