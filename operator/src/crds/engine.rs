@@ -79,7 +79,8 @@ pub(crate) struct EngineSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FailoverSpec {
-    /// If false, the operator fences no node and deletes no pod. The default is true.
+    /// If false, the operator fails no pod over. It still fences the shared filesystems of a pod that somebody else deletes on an
+    /// unreachable node. The default is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) enabled: Option<bool>,
     /// How long a node's kubelet must have been silent. The default is also the minimum: kubelets report every 10 seconds.

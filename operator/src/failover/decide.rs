@@ -39,6 +39,21 @@ impl NodeView {
     pub(super) fn has_kubelet(&self) -> bool {
         self.lease_age < LEASE_AGE_MIN
     }
+
+    /// Whether neither its engine nor its kubelet is merely slow.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.silent_for.is_some_and(|time| time >= SILENCE_MIN) && !self.has_kubelet()
+    }
+
+    /// A node that Kubernetes no longer has.
+    pub(super) fn deleted(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            silent_for: Some(Duration::MAX),
+            lease_age: Duration::MAX,
+            ..Self::default()
+        }
+    }
 }
 
 /// What to do about a node. Pods of a living engine are left alone until Kubernetes itself ends them: they work.

@@ -149,7 +149,7 @@ pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &st
 }
 
 /// Sets or removes our taint, and only ours. The list is replaced as a whole, so the version that was read must still be there.
-async fn change_taint(context: &Context, name: &str, fenced: bool) -> Result<(), Error> {
+pub(super) async fn change_taint(context: &Context, name: &str, fenced: bool) -> Result<(), Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let node = nodes.get(name).await?;
     if is_fenced(&node) == fenced {

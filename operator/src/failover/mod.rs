@@ -1,12 +1,14 @@
 //! Node failover: releases a failed node's volumes within seconds, by fencing them in the engines first and updating Kubernetes second.
 //!
 //! [`watch`] polls the engines' vote every second. It runs on every operator replica, so that a new leader already knows the age of the
-//! node leases. [`decide`] is a pure function of those observations, and [`execute`] executes its decisions.
+//! node leases. [`decide`] is a pure function of those observations, and [`execute`] executes its decisions. [`abandoned`] fences the mounts
+//! of pods that somebody else has deleted.
 //!
 //! The order makes this safe: once a quorum of a volume's replicas has fenced the old attachment, nothing on the unreachable node can
 //! write, so every later step may fail or be repeated. If none of the node's volumes can be fenced for lack of a quorum, nothing changes in
 //! Kubernetes.
 
+mod abandoned;
 mod decide;
 mod execute;
 mod leases;
@@ -20,9 +22,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
-use tokio::sync::watch::Receiver;
+use tokio::sync::watch::{Receiver, Sender};
 
-use self::decide::Decision;
+use self::decide::{Decision, NodeView};
 use self::leases::Leases;
 pub(crate) use self::taint::is_fenced;
 pub(crate) use self::users::users;
@@ -49,6 +51,7 @@ type Repeats = BTreeMap<String, (Decision, Instant)>;
 /// Watches all the time, and acts while this replica leads.
 pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let leases: Mutex<Leases> = Mutex::default();
+    let views: Sender<Vec<NodeView>> = Sender::new(Vec::new());
     let looks = async {
         let mut watch = Watch::default();
         let mut repeats: Repeats = Repeats::new();
@@ -57,7 +60,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
         loop {
             tokio::time::sleep(pause).await;
             let looked: Result<Duration, Error> =
-                Box::pin(look(&context, &mut watch, &mut repeats, &leases, &leads)).await;
+                Box::pin(look(&context, &mut watch, &mut repeats, &leases, &leads, &views)).await;
             pause = *looked.as_ref().unwrap_or(&PAUSE);
             failures = if matches!(looked, Err(Error::Kube(_))) {
                 failures.saturating_add(1)
@@ -75,7 +78,11 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
             }
         }
     };
-    tokio::join!(looks, watch::follow(&context, &leases));
+    tokio::join!(
+        looks,
+        watch::follow(&context, &leases),
+        abandoned::run(&context, views.subscribe(), &leads)
+    );
 }
 
 /// Returns the pause before the next look.
@@ -85,10 +92,12 @@ async fn look(
     repeats: &mut Repeats,
     leases: &Mutex<Leases>,
     leads: &Receiver<bool>,
+    views: &Sender<Vec<NodeView>>,
 ) -> Result<Duration, Error> {
     let Some(mut seen) = watch.look(context, leases).await? else {
         return Ok(PAUSE);
     };
+    views.send_replace(seen.nodes.clone());
     if !*leads.borrow() {
         return Ok(PAUSE);
     }

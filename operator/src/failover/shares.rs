@@ -19,11 +19,7 @@ pub(super) async fn fence(
     users: &[&User],
 ) -> Vec<(String, Error)> {
     let written: BTreeSet<String> = users.iter().flat_map(|user| user.written_shares.clone()).collect();
-    let fence = async |volume: String| {
-        let fenced: Result<(), Failure> = fence_one(context, seen, node, &volume).await;
-        fenced.err().map(|failure| (volume, failure.into()))
-    };
-    let failures: Vec<(String, Error)> = at_once(&Vec::from_iter(written), fence).await;
+    let failures: Vec<(String, Error)> = fence_all(context, seen, node, &written).await;
     let why: String = format!(
         "node {node} is unreachable, and its mount of a shared filesystem cannot be fenced before that volume has a quorum and all engines \
          are upgraded. To go on without that, power the node off, then force-delete this pod"
@@ -35,6 +31,21 @@ pub(super) async fn fence(
         }
     }
     failures
+}
+
+/// Fences the node's mounts of these volumes. Returns those for which that failed.
+pub(super) async fn fence_all(
+    context: &Context,
+    seen: &ObservedNodes,
+    node: &str,
+    volumes: &BTreeSet<String>,
+) -> Vec<(String, Error)> {
+    let fence = async |volume: String| {
+        let fenced: Result<(), Failure> = fence_one(context, seen, node, &volume).await;
+        fenced.err().map(|failure| (volume, failure.into()))
+    };
+    let volumes: Vec<String> = volumes.iter().cloned().collect();
+    at_once(&volumes, fence).await
 }
 
 pub(super) async fn fence_one(

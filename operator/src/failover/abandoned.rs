@@ -1,0 +1,199 @@
+//! Fences the mounts of shared filesystems that a pod has left behind on an unreachable node.
+//!
+//! A pod that somebody else deletes or evicts gets its successor without a failover, and its node would flush old writes over the
+//! successor's when it returns. So this happens whatever [`super::decide`] says, as a successor takes an attached volume over regardless.
+//!
+//! Nothing records where a share is mounted. Every operator replica therefore remembers the pods of a node from the moment that it is
+//! unreachable, in a loop of its own, which delays no failover. A pod that has vanished before that is missed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use kube::ResourceExt as _;
+use tokio::sync::watch::Receiver;
+
+use super::decide::NodeView;
+use super::execute::change_taint;
+use super::shares;
+use super::users::{User, users};
+use super::watch::ObservedNodes;
+use crate::context::{Context, Error};
+use crate::engines::{self, EnginePod};
+use crate::health::{self, HealthReport};
+
+/// Between two listings of the unreachable nodes' pods.
+const PAUSE: Duration = Duration::from_secs(3);
+/// A kubelet that still reports so long after a pod's deletion has seen that, and unmounts the pod's volumes itself.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Present,
+    /// It has been terminating or gone since then.
+    Left(Instant),
+    Fenced,
+}
+
+/// A pod, and the shared filesystems that it can write to.
+#[derive(Debug)]
+struct Writer {
+    shares: Vec<String>,
+    stage: Stage,
+}
+
+/// Those of one node, by uid.
+#[derive(Default, Debug)]
+struct Writers(BTreeMap<String, Writer>);
+
+impl Writers {
+    /// Takes the pods that the node has now.
+    fn note(&mut self, users: &[User], node: &NodeView, now: Instant) {
+        let mut staying: BTreeSet<String> = BTreeSet::new();
+        let mut listed: BTreeSet<String> = BTreeSet::new();
+        for user in users {
+            let uid: String = user.pod.uid().unwrap_or_default();
+            let stage: Stage = self.0.get(&uid).map_or(Stage::Present, |known| known.stage);
+            let shares: Vec<String> = user.written_shares.clone();
+            self.0.insert(uid.clone(), Writer { shares, stage });
+            if user.pod.metadata.deletion_timestamp.is_none() {
+                staying.insert(uid.clone());
+            }
+            listed.insert(uid);
+        }
+        self.0.retain(|uid, writer| {
+            if writer.stage == Stage::Present && !staying.contains(uid) {
+                writer.stage = Stage::Left(now);
+            }
+            let is_settled: bool = match writer.stage {
+                Stage::Present => false,
+                Stage::Left(since) => node.is_ready && node.has_kubelet() && now >= since + CONFIRMATION_TIME,
+                Stage::Fenced => true,
+            };
+            !writer.shares.is_empty() && (listed.contains(uid) || !is_settled)
+        });
+    }
+
+    /// The shares whose mounts are to be fenced now.
+    fn due(&self, node: &NodeView) -> BTreeSet<String> {
+        let left = self
+            .0
+            .values()
+            .filter(|own| matches!(own.stage, Stage::Left(_)) && node.is_unreachable());
+        left.flat_map(|own| own.shares.clone()).collect()
+    }
+
+    fn note_fenced(&mut self, fenced: &BTreeSet<String>) {
+        for writer in self.0.values_mut() {
+            if matches!(writer.stage, Stage::Left(_)) && writer.shares.iter().all(|share| fenced.contains(share)) {
+                writer.stage = Stage::Fenced;
+            }
+        }
+    }
+}
+
+/// Follows each new view of the nodes, and acts while this replica leads.
+pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, leads: &Receiver<bool>) {
+    let mut known: BTreeMap<String, Writers> = BTreeMap::new();
+    while views.changed().await.is_ok() {
+        let mut names: BTreeSet<String> = known.keys().cloned().collect();
+        names.extend(views.borrow().iter().map(|node| node.name.clone()));
+        for name in names {
+            let view: Option<NodeView> = views.borrow().iter().find(|node| node.name == name).cloned();
+            // Kubernetes force-deletes the pods of a Node that was deleted.
+            let has_writers: bool = known.get(&name).is_some_and(|writers| !writers.0.is_empty());
+            let deleted = || (has_writers && context.cache.node(&name).is_none()).then(|| NodeView::deleted(&name));
+            let Some(node) = view.or_else(deleted).filter(|node| node.silent_for.is_some()) else {
+                known.remove(&name);
+                continue;
+            };
+            let writers: &mut Writers = known.entry(name).or_default();
+            let is_leader: bool = *leads.borrow();
+            if let Err(error) = Box::pin(attend(context, &node, writers, is_leader)).await {
+                tracing::warn!(node = node.name, %error, "cannot fence the mounts of deleted pods; retrying");
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn attend(context: &Context, node: &NodeView, writers: &mut Writers, is_leader: bool) -> Result<(), Error> {
+    let listed: Vec<User> = users(&context.client, &node.name).await?;
+    writers.note(&listed, node, Instant::now());
+    let mut due: BTreeSet<String> = writers.due(node);
+    if due.is_empty() || !is_leader {
+        return Ok(());
+    }
+    let pods: Vec<EnginePod> = engines::pods(context);
+    let health_report: HealthReport = health::ask(context, &pods).await?;
+    let seen: ObservedNodes = ObservedNodes {
+        nodes: Vec::new(),
+        volumes: health_report.volumes(context).await?,
+        health_report,
+    };
+    let mut failures: Vec<(String, Error)> = shares::fence_all(context, &seen, &node.name, &due).await;
+    due.retain(|share| failures.iter().all(|(failed, _)| failed != share));
+    // When the taint is lifted, the node's other pods on these mounts are ended: they could never recover.
+    if !due.is_empty() && context.cache.node(&node.name).is_some() {
+        change_taint(context, &node.name, true).await?;
+    }
+    writers.note_fenced(&due);
+    failures.pop().map_or(Ok(()), |(_, error)| Err(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// A pod that writes to the share of its own name.
+    fn writer(name: &str, is_terminating: bool) -> User {
+        let deleted = is_terminating.then_some("2026-01-01T00:00:00Z");
+        User {
+            pod: serde_json::from_value(json!({"metadata": {"uid": name, "deletionTimestamp": deleted}})).unwrap(),
+            volumes: Vec::new(),
+            shares: vec![name.to_owned()],
+            written_shares: vec![name.to_owned()],
+            keeps_a_share: false,
+        }
+    }
+
+    fn silent(lease_age_s: u64) -> NodeView {
+        NodeView {
+            silent_for: Some(Duration::from_secs(60)),
+            lease_age: Duration::from_secs(lease_age_s),
+            is_ready: true,
+            ..NodeView::default()
+        }
+    }
+
+    #[test]
+    fn the_mounts_of_a_vanished_or_evicted_pod_are_fenced_once() {
+        let (mut writers, node, now) = (Writers::default(), silent(60), Instant::now());
+        writers.note(
+            &["evicted", "forced", "stays"].map(|name| writer(name, false)),
+            &node,
+            now,
+        );
+        assert!(writers.due(&node).is_empty());
+        let later = [writer("evicted", true), writer("stays", false)];
+        for time in [now, now + CONFIRMATION_TIME] {
+            writers.note(&later, &node, time);
+            assert_eq!(Vec::from_iter(writers.due(&node)), ["evicted", "forced"]);
+        }
+        writers.note_fenced(&["evicted".to_owned()].into());
+        writers.note(&later, &node, now);
+        assert_eq!(Vec::from_iter(writers.due(&node)), ["forced"], "its fence has failed");
+    }
+
+    #[test]
+    fn a_kubelet_that_goes_on_reporting_has_ended_the_pod_itself() {
+        let (mut writers, now) = (Writers::default(), Instant::now());
+        writers.note(&[writer("web", false)], &silent(5), now);
+        writers.note(&[], &silent(5), now);
+        assert!(writers.due(&silent(5)).is_empty());
+        assert_eq!(writers.due(&silent(12)).len(), 1, "its last report may be older");
+        writers.note(&[], &silent(5), now + CONFIRMATION_TIME);
+        assert!(writers.due(&silent(60)).is_empty());
+    }
+}
