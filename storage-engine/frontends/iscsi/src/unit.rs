@@ -198,12 +198,14 @@ impl Unit {
         })
     }
 
-    /// Takes the export's current settings, and closes the sessions of initiators that it no longer admits.
+    /// Takes the export's current settings, and closes the sessions of initiators that it no longer admits. All sessions end with
+    /// the CHAP secret under which they have logged in.
     pub fn update(&self, export: &Export) {
         if *self.state().export != *export {
             self.change(|state| {
+                let has_new_secret: bool = state.export.chap != export.chap;
                 state.export = Arc::new(export.clone());
-                state.expel(|member| !export.admits(&member.initiator));
+                state.expel(|member| has_new_secret || !export.admits(&member.initiator));
             });
         }
     }

@@ -103,15 +103,21 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
         placed = serve::place(engine, login) => placed?,
         () = without_quorum(engine) => return Err(Failure::unavailable("this engine knows no leader of the meta group")),
     };
-    match place {
-        Place::Here(local) => Ok(Admission::Local(local)),
+    let admission: Admission = match place {
+        Place::Here(local) => Admission::Local(local),
         Place::Elsewhere(_, serving) if exports.iter().all(|export| export.portals.is_empty()) => {
-            Ok(Admission::Redirect(serving.portal))
+            return Ok(Admission::Redirect(serving.portal));
         }
-        Place::Elsewhere(group, serving) => Ok(Admission::Forward(Box::new(
+        Place::Elsewhere(group, serving) => Admission::Forward(Box::new(
             Tunnel::open(engine, serving.control_address, group, login).await?,
-        ))),
+        )),
+    };
+    // A new secret ends only the sessions that exist by then.
+    let current: Vec<Export> = permitted(engine, login, is_trusted).await?;
+    if current.first().map(|export| &export.chap) != exports.first().map(|export| &export.chap) {
+        return Err(Failure::unavailable("the export's secret has changed during the login"));
     }
+    Ok(admission)
 }
 
 /// Returns when this engine has been unable to claim a volume for longer than an election takes. The initiator then tries another portal.

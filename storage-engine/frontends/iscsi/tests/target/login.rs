@@ -1,13 +1,13 @@
 //! Logins and discovery where real initiators do not go.
 
 use bytes::Bytes;
-use cairn_api::iscsi::Credential;
+use cairn_api::iscsi::{Credential, Export};
 use cairn_iscsi::wire::text::{Text, hex};
 use cairn_iscsi::wire::{Digests, FINAL, Header, NO_TAG, Pdu, at, opcode};
 use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
 use sha2::{Digest as _, Sha256};
 
-use crate::initiator::{login_request, parse};
+use crate::initiator::{Initiator, login_request, parse, unit};
 
 /// The verdict on the last of these requests, from a target that requires CHAP.
 fn verdict(requests: &[(u8, &str)]) -> Next {
@@ -89,4 +89,23 @@ fn a_long_list_of_targets_comes_in_parts() {
         text.extend(reply.data);
     }
     assert_eq!(Text::parse(&text).unwrap().0.len(), 2000);
+}
+
+#[test]
+fn a_new_secret_ends_the_open_sessions() {
+    let export = |secret: &str, initiators: &[&str]| Export {
+        chap: Some(Credential {
+            user: "u".to_owned(),
+            secret: secret.to_owned(),
+        }),
+        initiators: initiators.iter().copied().map(str::to_owned).collect(),
+        ..Export::default()
+    };
+    let unit = unit();
+    unit.update(&export("old", &[]));
+    let _initiator = Initiator::new(&unit, "a", "").unwrap();
+    unit.update(&export("old", &["a"]));
+    assert_eq!(unit.sessions().len(), 1);
+    unit.update(&export("new", &["a"]));
+    assert!(unit.sessions().is_empty());
 }
