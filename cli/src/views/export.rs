@@ -107,12 +107,14 @@ impl ExportListView {
             Some((host, port)) => format!("{host} {port}"),
             None => format!("-unix {}", uri.rsplit_once("socket=").map_or("", |(_, path)| path)),
         };
-        lines.push(format!(
-            "nbd-client {place} /dev/nbd0 -name {} -b {} {KERNEL_OPTIONS}",
-            self.volume, self.sector_bytes
-        ));
         lines.push(format!("fio --name=try --ioengine=nbd --uri='{uri}' --rw=randwrite --bs=4k --iodepth=32 --size=64m   # overwrites data"));
-        format!("Try:\n  {}", lines.join("\n  "))
+        let (name, sector_bytes): (&str, u32) = (&self.volume, self.sector_bytes);
+        format!(
+            "Try:\n  {}\n\nFor a kernel device, name its client, so that no write from an earlier connection can land late:\n  \
+             cairn volume attach {name} --client NAME   # prints the generation N\n  \
+             nbd-client {place} /dev/nbd0 -name {name},client=NAME,generation=N -b {sector_bytes} {KERNEL_OPTIONS}",
+            lines.join("\n  ")
+        )
     }
 
     /// The same for an engine that lets nobody in without TLS.

@@ -359,8 +359,11 @@ Try:
   nbdinfo 'nbd://10.0.0.2:10809/v'
   qemu-img info 'nbd://10.0.0.2:10809/v'
   nbdcopy --progress image.raw 'nbd://10.0.0.2:10809/v'
-  nbd-client 10.0.0.2 10809 /dev/nbd0 -name v -b 4096 -C 4 -t 30   # as root: a kernel device, for as long as this engine runs
   fio --name=try --ioengine=nbd --uri='nbd://10.0.0.2:10809/v' --rw=randwrite --bs=4k --iodepth=32 --size=64m   # overwrites data
+
+For a kernel device, name its client, so that no write from an earlier connection can land late:
+  cairn volume attach v --client NAME   # prints the generation N
+  nbd-client 10.0.0.2 10809 /dev/nbd0 -name v,client=NAME,generation=N -b 4096 -C 4 -t 30   # as root: a kernel device, for as long as this engine runs
 "
     );
     let json = run(&format!("--engine {} -o json volume export v", fake.address)).json();
