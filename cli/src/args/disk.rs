@@ -14,8 +14,9 @@ pub enum DiskCommand {
     /// Format a device, a partition or a file for an engine
     ///
     /// Formatting destroys existing data. A disk that is not empty is therefore refused without --force, whether it has a
-    /// known signature (a filesystem, a partition table, LVM, RAID or Cairn) or unknown data. A file is filled with
-    /// zeros, so that later writes never have to allocate blocks.
+    /// known signature (a filesystem, a partition table, LVM, RAID or Cairn) or unknown data. Beyond its first MiB,
+    /// a device is only sampled for data. A file is filled with zeros, so that later writes never have to allocate
+    /// blocks.
     #[command(after_help = "Examples:
   cairn disk format /dev/sdb
   cairn disk format /var/lib/cairn/disk.img --size 8GiB     create or expand the file
@@ -40,8 +41,9 @@ pub enum DiskCommand {
     Devices(DevicesArgs),
     /// Add a device or a directory to a running engine, permanently
     ///
-    /// An empty device is formatted. A device that contains data or is in use is refused. The engine remembers the
-    /// disk, so it needs no section in the configuration, and finds it after a restart even if its device name changes.
+    /// An empty device is formatted. A device that contains data or is in use is refused; beyond its first MiB, it is
+    /// only sampled for data. The engine remembers the disk, so it needs no section in the configuration, and finds it
+    /// after a restart even if its device name changes.
     /// The command is idempotent. In a directory, it allocates the file cairn.disk, or enlarges it online.
     #[command(after_help = "Examples:
   cairn disk add node-b:/dev/sdb

@@ -14,7 +14,7 @@ pub enum BinCommand {
     #[command(after_help = "Examples:
   cairn bin list")]
     List,
-    /// Delete what is in the bin permanently, and erase its keys
+    /// Delete what is in the bin permanently, and erase the keys that nothing else shares
     #[command(after_help = "Examples:
   cairn bin empty data          only this volume and its snapshots
   cairn bin empty --yes")]

@@ -368,7 +368,7 @@ pub struct DeleteArgs {
     /// Return as soon as the cluster has accepted the deletion
     #[arg(long)]
     pub no_wait: bool,
-    /// Delete it permanently, without the bin; this erases an encrypted volume's key
+    /// Delete it permanently, without the bin; this erases an encrypted volume's key, unless a clone, its source or a remaining snapshot shares it
     #[arg(long)]
     pub now: bool,
     /// Move it to the bin even if its retention is 0
