@@ -14,7 +14,6 @@ use crate::change::{Change, Decision, Outcome};
 use crate::command::DifferenceReport;
 use crate::commands::snapshots;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
-use crate::undo::SnapshotKind;
 
 /// Decides on [`crate::Command::SetAside`]. A report that is late changes nothing.
 pub(crate) fn set_aside(catalogue: &Catalogue, report: &DifferenceReport) -> Decision {
@@ -46,7 +45,7 @@ fn keep_versions(catalogue: &Catalogue, volume: &VolumeRecord, now_unix_s: u64) 
     let name: String = (first..u32::MAX)
         .map(|number| format!("difference-{number}"))
         .find(|name| catalogue.snapshot_by_name(volume.group, name).is_none())?;
-    match snapshots::create(catalogue, volume.group, &name, now_unix_s, SnapshotKind::Plain) {
+    match snapshots::create_for_difference(catalogue, volume.group, &name, now_unix_s) {
         Ok((Outcome::Snapshot(snapshot), changes)) => Some((snapshot, changes)),
         _ => None,
     }

@@ -21,6 +21,10 @@ fn volume(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusa
 
 /// Whether a volume may have one more.
 pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
+    check_place(catalogue, group, SNAPSHOTS_MAX)
+}
+
+fn check_place(catalogue: &Catalogue, group: GroupId, places: usize) -> Result<(), Refusal> {
     let volume = volume(catalogue, group)?;
     if volume.deleting || volume.hidden {
         return Err(Refusal::Precondition(format!(
@@ -28,7 +32,7 @@ pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Ref
             volume.name
         )));
     }
-    if catalogue.snapshots_of(group).count() >= SNAPSHOTS_MAX {
+    if catalogue.snapshots_of(group).count() >= places {
         return Err(Refusal::Precondition(format!(
             "volume '{}' has {SNAPSHOTS_MAX} snapshots, the maximum: delete some first",
             volume.name
@@ -55,6 +59,21 @@ pub(crate) fn create(
         return asked_again(catalogue, known);
     }
     check_new(catalogue, group)?;
+    request(catalogue, group, name, created_unix_s, kind)
+}
+
+/// The snapshot that keeps the versions of replicas that differ, under a free name. It has a place beyond the limit.
+pub(crate) fn create_for_difference(
+    catalogue: &Catalogue,
+    group: GroupId,
+    name: &str,
+    created_unix_s: u64,
+) -> Decision {
+    check_place(catalogue, group, SNAPSHOTS_MAX + 1)?;
+    request(catalogue, group, name, created_unix_s, SnapshotKind::Plain)
+}
+
+fn request(catalogue: &Catalogue, group: GroupId, name: &str, created_unix_s: u64, kind: SnapshotKind) -> Decision {
     let Some(cluster) = &catalogue.cluster else {
         return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };

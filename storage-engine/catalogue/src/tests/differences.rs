@@ -50,9 +50,9 @@ fn the_first_report_takes_a_snapshot_under_a_free_name() {
 }
 
 #[test]
-fn a_difference_is_recorded_at_the_limit_of_snapshots_too() {
+fn the_versions_are_kept_at_the_limit_of_snapshots_too() {
     let (mut catalogue, group) = with_snapshots((0..SNAPSHOTS_MAX).map(|number| format!("s{number}")));
     report(&mut catalogue, group, 1);
     assert!(catalogue.volumes[&group].difference().is_some());
-    assert_eq!(kept(&catalogue, group), None);
+    assert_eq!(kept(&catalogue, group), Some(("difference-1", 7)));
 }

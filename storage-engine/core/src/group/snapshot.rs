@@ -65,7 +65,8 @@ impl Group {
         }
         let count = self.named_snapshots();
         let is_new = self.map.snapshot(snapshot).is_none();
-        (is_new && count >= SNAPSHOTS_MAX).then(|| {
+        // The catalogue gives the place beyond the limit only to the snapshot that keeps the versions of replicas that differ.
+        (is_new && count > SNAPSHOTS_MAX).then(|| {
             format!("the volume of group {group} has {count} snapshots, the most there can be: delete some first")
         })
     }

@@ -280,8 +280,8 @@ fn a_thousand_snapshots_of_one_block_are_part_of_the_state() {
         let reply = cluster.call(leader, device, BlockOp::Write { offset: 8192, data });
         assert_eq!(reply, Ok(BlockReply::Done));
     };
-    let most = u64::try_from(SNAPSHOTS_MAX).unwrap();
-    assert!(most >= 1000);
+    let most = u64::try_from(SNAPSHOTS_MAX + 1).unwrap();
+    assert!(most > 1000);
     for number in 1..=most {
         write(cluster, number);
         let snapshot = SnapshotId(number);
