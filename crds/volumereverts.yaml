@@ -38,6 +38,9 @@ spec:
             spec:
               description: The PVC, and exactly one of time, volumeSnapshot and snapshot.
               properties:
+                allowDifferentInstants:
+                  description: Revert even if the PVCs go back to different instants. A database on several of them may then not recover.
+                  type: boolean
                 claim:
                   description: The PVC's name.
                   maxLength: 253
@@ -51,7 +54,7 @@ spec:
                   nullable: true
                   type: integer
                 otherClaims:
-                  description: More PVCs, of which all are reverted or none. They need snapshots of the same name, as a group snapshot gives them.
+                  description: More PVCs, of which all are reverted or none. Each goes back to its own snapshot of that name, or to its own last recovery point or snapshot by that time. These must be of one instant, as those of a group snapshot are.
                   items:
                     maxLength: 253
                     minLength: 1

@@ -35,6 +35,10 @@ spec:
             spec:
               description: The workload, and where it goes back to. By default that is the revision before the last rollout.
               properties:
+                allowDifferentInstants:
+                  default: false
+                  description: "With to: revert even if the PVCs of a pod go back to different instants. A database on several of them may then not recover."
+                  type: boolean
                 confirmed:
                   default: false
                   description: Carry the plan out. Until then nothing changes, and after an hour the request fails.
@@ -71,7 +75,7 @@ spec:
               type: object
               x-kubernetes-validations:
                 - message: "a WorkloadRollback can only be confirmed: delete it, or create another one"
-                  rule: self.kind == oldSelf.kind && self.name == oldSelf.name && self.revision == oldSelf.revision && self.to == oldSelf.to && self.force == oldSelf.force && (self.confirmed || !oldSelf.confirmed)
+                  rule: self.kind == oldSelf.kind && self.name == oldSelf.name && self.revision == oldSelf.revision && self.to == oldSelf.to && self.force == oldSelf.force && self.allowDifferentInstants == oldSelf.allowDifferentInstants && (self.confirmed || !oldSelf.confirmed)
             status:
               description: The plan, and how far it is.
               nullable: true

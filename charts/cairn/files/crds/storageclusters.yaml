@@ -304,7 +304,7 @@ spec:
                       nullable: true
                       type: integer
                     enabled:
-                      description: If false, the operator fences no node and deletes no pod. The default is true.
+                      description: If false, the operator fails no pod over. It still fences the shared filesystems of a pod that somebody else deletes on an unreachable node. The default is true.
                       nullable: true
                       type: boolean
                   type: object
