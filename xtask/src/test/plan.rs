@@ -98,7 +98,7 @@ pub(super) const CHECKS: &[Check] = &[
         .needs(&[Need::Clients]).starts(ENGINES).reads(&[]),
     suite(Rest, Part::Csi, "volumes of pods", "csi", 36)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
-    suite(Rest, Part::Manual, "commands of the manual", "manual", 5),
+    suite(Rest, Part::Manual, "commands of the manual", "manual", 5).needs(&[Need::Clients, Need::Initiators]),
     suite(Rest, Part::Released, "what was released", "released", 5)
         .filter(&["--skip", "references"]).needs(&[Need::Clients, Need::FakeTime]).reads(&[]),
     check(Rest, Part::Package, "the Debian package", Program(RELEASE, &["package", "--try"])).needs(&[Need::Clients]).starts(ENGINES),
