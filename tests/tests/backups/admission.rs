@@ -249,7 +249,7 @@ fn a_standby_of_another_size_is_promoted_only_by_force() -> Result<()> {
         east.round().and_then(|_| west.round())?;
         refused(
             cairn(west.cluster, "volume resize wal --size 16MiB"),
-            4,
+            1,
             &["is a standby"],
         )?;
         typed(east.cluster, "volume delete wal --force --now")?;

@@ -132,7 +132,9 @@ fn a_backup_that_lacks_lost_blocks_fails_unless_its_class_accepts_it() -> Result
         let (_controller, runtime, channel) = start(cluster)?;
         let mut client = ControllerClient::new(channel);
         ensure!(outcome(&runtime, &client)? == Code::DataLoss);
-        runtime.block_on(client.create_volume(volume_of_backup("rest", HANDLE)))?;
+        let mut rest = volume_of_backup("rest", HANDLE);
+        rest.parameters.insert("replicas".to_owned(), "1".to_owned());
+        runtime.block_on(client.create_volume(rest))?;
         let mut request = backup_request();
         request
             .parameters

@@ -133,8 +133,13 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         );
         cluster.engines[lost].kill()?;
         let removed = cluster.cairn().args(["cluster", "remove", &name]).ok()?;
-        ensure!(removed.text().contains("7 replicas are rebuilt"), "{}", removed.text());
         // There is no place for them yet.
+        let waiting = removed.text().matches("has to move, since it is lost").count();
+        ensure!(
+            waiting == 7 && !removed.text().contains("are rebuilt"),
+            "{}",
+            removed.text()
+        );
         scene::progresses(&load)?;
         ensure!(cluster.volume(VOLUME)?["health"] == "degraded", "it lacks a replica");
         cluster.add_engine_called(&options, Some(&name))?;

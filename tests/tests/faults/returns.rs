@@ -28,7 +28,7 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         Client::connect(&cluster.engines[survivor].nbd_tcp(), "later")?.write(0, &[1; 4096])?;
         cluster.engines[survivor].terminate(TIMEOUT)?;
         cairn(cluster, &old, "cluster remove d --force")?;
-        cairn(cluster, &old, "volume delete later --force")?;
+        cairn(cluster, &old, "volume delete later --force --now")?;
         cairn(cluster, &old, "volume move v --from a --to b")?;
         wait::until("the survivor is forgotten", TIMEOUT, || {
             ensure!(!cairn(cluster, &old, "node list")?.contains("\nd "));
