@@ -128,6 +128,25 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
 }
 
 #[test]
+fn a_newer_backup_that_does_not_describe_its_claim_is_named() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        cluster.create_volume("data", MIB)?;
+        back_up_claim(cluster, "data", "monday")?;
+        label::set(cluster, "data", "cairn.storage/objects", "")?;
+        json(cluster, "create data --to nas --name tuesday")?;
+        let said: String = backup(cluster, "restore --claims --from nas --namespace shop")
+            .ok()?
+            .stderr;
+        ensure!(
+            said.contains("data@monday") && said.contains("has the newer backup data@tuesday"),
+            "{said}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         json(cluster, "target add nas dir nas --recovery-key-file key")?;

@@ -29,6 +29,8 @@ struct Found {
     together: BTreeSet<String>,
     /// A newer backup of the volume, whose manifest is corrupt.
     corrupt: Option<BackupId>,
+    /// A newer backup of the volume, which does not describe its PVC.
+    manual: Option<BackupId>,
     /// The claim and its PersistentVolume.
     objects: [Value; 2],
 }
@@ -87,6 +89,11 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
         let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
+        if let Some(manual) = &found.manual {
+            remark(&format!(
+                "warning: PVC {name} has the newer backup {manual}, which no schedule made: restore that one separately if you want it"
+            ));
+        }
         let Found {
             id,
             labels,
@@ -335,6 +342,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
     let mut found: Vec<Found> = Vec::new();
     let mut partial: Vec<(String, &BackupId, String)> = Vec::new();
     for ((_, (cluster, volume_id)), backups) in volumes {
+        let mut manual: Option<BackupId> = None;
         for id in backups.into_iter().rev() {
             let manifest: Manifest = match repository.manifest(id) {
                 Err(Error::Damaged { .. }) => {
@@ -346,6 +354,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
             readable.insert(&id.volume);
             let subject = &manifest.subject;
             let Some(objects) = cairn_backup::claims::stored(&manifest) else {
+                manual.get_or_insert_with(|| id.clone());
                 continue;
             };
             if objects[0]["metadata"]["namespace"] != namespace {
@@ -373,6 +382,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
                 labels: subject.labels.clone(),
                 together: subject.together.iter().cloned().collect(),
                 corrupt: corrupt.iter().find(is_newer).map(|id| (*id).clone()),
+                manual,
                 objects,
             });
             break;
