@@ -49,8 +49,8 @@ pub enum ClusterCommand {
     /// Restart the meta group after it has permanently lost its quorum
     ///
     /// A last resort. The catalogue is rebuilt from the most recent copy on the remaining engines, and from their disks.
-    /// Its last changes may be lost, but no volume's data. The command first says what may be lost, and is refused while
-    /// the meta group has a quorum. Make sure that the missing nodes are off.
+    /// Its last changes may be lost, with the keys of encrypted volumes that they created, but no other volume's data. The
+    /// command first says what may be lost, and is refused while the meta group has a quorum. Make sure that the missing nodes are off.
     #[command(after_help = "Examples:
   cairn cluster salvage                              say what may be lost, and ask
   cairn cluster salvage --yes")]

@@ -110,7 +110,7 @@ pub enum CopyCommand {
         /// The backup target, and the copy's name
         #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
         path: CopyPath,
-        /// Even while clients use the volumes; they get I/O errors
+        /// Even while clients use the volumes, which then get I/O errors, or while no standby is ready
         #[arg(long)]
         force: bool,
     },
