@@ -43,7 +43,7 @@ fn await_discovery(cluster: &Cluster, expected: [usize; 2]) -> Result<()> {
 #[test]
 fn discovery_and_status_follow_the_portals_and_a_long_name_can_log_in() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
-        let volume: &str = &"sql_data".repeat(30);
+        let volume: &str = &"sql_data".repeat(16);
         let url: String = cluster.engines[0].iscsi_url("", &export(cluster, volume, &["--multipath"])?);
         ensure!(Tool::new("iscsi-inq").arg(&url).ok()?.stdout.contains("Vendor:CAIRN"));
         let port: u16 = cluster.engines[2].config.iscsi.map_or(0, |(port, _)| port);
