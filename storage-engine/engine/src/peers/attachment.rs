@@ -39,9 +39,9 @@ pub(crate) async fn hand(
         Ok(CommandReply::Attached(epoch)) => Ok(epoch),
         Ok(_) => Err(Status::internal("the disk's thread answered something else")),
         Err(AskError::Core(CommandError::Refused(reason))) => {
-            // A term's id is nobody's name.
-            let term: String = ClientId::of_term(volume.sharing.term).to_holder().to_string();
-            let reason: String = match volume.sharing.is_active() && reason.contains(&term) {
+            // The core would name the readers' term, whose id is nobody's name.
+            let term: NodeId = ClientId::of_term(volume.sharing.term).to_holder();
+            let reason: String = match !volume.sharing.readers.is_empty() && change.holder != term {
                 true => volume.sharing.obstacle(name),
                 false => with_names(engine, reason),
             };
