@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         arguments:
-          - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost kube-directories
+          - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage kube-lost kube-directories kube-defaults
           - --strict --long kube-pools kube-scale kube-velero kube-cloudnative-pg kube-throttled kube-examples
           - --strict --long kube-real-node kube-real-disks kube-outage
           - --strict --long kube-full
