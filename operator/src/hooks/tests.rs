@@ -161,6 +161,7 @@ async fn a_hook_that_cannot_run_has_failed() {
         assert_eq!(started(&world, ""), 0);
     }
     let (hooks, world) = hooks("[]", "fail").await;
+    world.lock().unwrap().pods.truncate(1);
     world.lock().unwrap().pods[0]["status"]["containerStatuses"][0]["name"] = json!("writer");
     assert!(failure(&hooks).await.contains("container db is not running"));
     world.lock().unwrap().pods[0]["status"]["phase"] = json!("Failed");

@@ -9,7 +9,7 @@ use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::redundancy::{Presence, has_one_copy};
 use crate::samples::{add_volume, disk, node, run};
-use crate::{Binned, Command, Fate, Item, PlacementCommand, UndoCommand, VolumeRecord};
+use crate::{Binned, Command, Fate, Item, PlacementCommand, TenancyCommand, Terms, UndoCommand, VolumeRecord};
 
 const FIRST: GroupId = GroupId(2);
 
@@ -199,6 +199,11 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
         let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
         scene.stored_bytes = GIB / 2;
         scene.user = user;
+        let terms = Terms {
+            follows: user.is_some(),
+            ..Terms::default()
+        };
+        scene.run(TenancyCommand::SetTerms(FIRST, Terms::default(), terms));
         let full = scene.seen().capacities[&disk(4)];
         scene.look(0);
         for (bin_bytes, moves) in [(full, false), (1, true), (full, false)] {
