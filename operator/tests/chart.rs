@@ -196,8 +196,14 @@ fn every_pod_takes_the_common_values_and_its_own() {
             1,
             "{object}"
         );
-        let (tier, toleration): (&Value, &Value) = (&pod["nodeSelector"]["tier"], &pod["tolerations"][2]);
-        match object["metadata"]["name"].as_str().unwrap() {
+        let name: &str = object["metadata"]["name"].as_str().unwrap();
+        let lifts_fences: bool = pod["tolerations"][2]["key"] == "cairn.storage/fenced";
+        assert_eq!(lifts_fences, name == "cairn-operator", "{object}");
+        let (tier, toleration): (&Value, &Value) = (
+            &pod["nodeSelector"]["tier"],
+            &pod["tolerations"][2 + usize::from(lifts_fences)],
+        );
+        match name {
             "cairn-csi-node" => {
                 assert!(tier.is_null() && pod["nodeSelector"]["cairn.storage/engine"] == "true");
                 assert_eq!(pod["priorityClassName"], "system-node-critical");
