@@ -99,9 +99,8 @@ pub enum BackupCommand {
     },
     /// Restore a backup into a new volume, in the same cluster or another one
     ///
-    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore, with
-    /// --keep-existing if the volume has been attached. If backups of several clusters or volumes match, the command
-    /// lists them and restores nothing.
+    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore. If
+    /// backups of several clusters or volumes match, the command lists them and restores nothing.
     #[command(after_help = "Examples:
   cairn backup restore vault/data@monday data-restored
   cairn backup restore --claims --from vault --namespace shop | kubectl apply -f -")]
@@ -330,7 +329,7 @@ pub struct RestoreArgs {
     /// If the backup is corrupt, keep serving the intact data until interrupted; other reads fail
     #[arg(long, conflicts_with_all = ["no_wait", "claims"])]
     pub salvage: bool,
-    /// Accept an existing volume of this backup, even if it has been written, and complete its restore
+    /// Accept a volume that was restored from this backup before, even if it has been written since
     #[arg(long)]
     pub keep_existing: bool,
 }

@@ -28,7 +28,7 @@ fn clients_do_not_wait_for_the_copy() -> Result<()> {
 
         // The copy stands still at its first request.
         let is_first = |request: &str| request.contains("/packs/") && request.contains("bytes=0-");
-        let restore: &str = "restore s3/data new --replicas 1 --keep-existing";
+        let restore: &str = "restore s3/data new --replicas 1";
         let mut worker: Child = gate
             .stop_at(backup(cluster, restore), is_first, 0)?
             .context("nothing was fetched")?;

@@ -261,8 +261,7 @@ fn long_jobs_go_on_and_half_a_volume_is_not_copied() -> Result<()> {
                 1,
                 &["being restored"],
             )?;
-            refused(backup(scene.cluster, restore), 4, &["may have been written"])?;
-            ensure!(scene.kill_at(&format!("{restore} --keep-existing"), Victim::Engines, fetches, 12)?);
+            ensure!(scene.kill_at(restore, Victim::Engines, fetches, 12)?);
             ensure!(
                 read(scene.cluster, "new")? == data,
                 "the restored volume holds something else"

@@ -115,7 +115,7 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             1,
             &["packs/", "'broken' is not fully restored"],
         )?;
-        let mut salvage: Child = backup(cluster, "restore nas/data broken --salvage --keep-existing").start()?;
+        let mut salvage: Child = backup(cluster, "restore nas/data broken --salvage").start()?;
         let mut client = Client::connect(&cluster.engines[0].nbd_unix(), "broken")?;
         let (lost, intact) = (client.call(Command::Read, 0, 4096, &[]), client.read(MIB, 1 << 20));
         salvage.kill().and_then(|()| salvage.wait())?;

@@ -169,7 +169,7 @@ fn an_unfinished_restore_keeps_its_writes_and_its_hold_in_the_bin() -> Result<()
         let collected: Value = json(cluster, "collect vault")?;
         ensure!(collected["holds"].as_array().map(Vec::len) == Some(1), "{collected}");
         typed(cluster, "volume undelete new")?;
-        json(cluster, "restore vault/data new --keep-existing")?;
+        json(cluster, "restore vault/data new")?;
         ensure!(read(cluster, "new")? == data);
         Ok(())
     })

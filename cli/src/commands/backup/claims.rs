@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::Volume;
 use cairn_api::units::ByteSize;
-use cairn_backup::restore::origin_of;
+use cairn_backup::restore::{is_whole, origin_of};
 use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
 use serde_json::{Value, json};
 
 use super::job::{Job, to_cli_error};
 use super::lost;
-use super::restore::{create, fill, taken, used};
+use super::restore::{create, fill, taken};
 use crate::args::RestoreArgs;
 use crate::commands::creation::was_attached;
 use crate::error::{CliError, Kind};
@@ -215,10 +215,18 @@ fn restored_name(backup: &BackupId) -> String {
     format!("restored-{}", backup.session)
 }
 
-/// A volume from an earlier run is only the backup's content until a pod uses it.
+/// A volume from an earlier run is only the backup's content until a pod uses it. An unfinished restore is resumed all the same: its
+/// clients wait for that.
 fn check_unused(cluster: &Cluster, backup: &BackupId) -> Result<(), CliError> {
     match cluster.volume(&restored_name(backup)) {
-        Ok(there) if was_attached(&there) => Err(used(&there.name)),
+        Ok(there) if is_whole(&there) && was_attached(&there) => Err(CliError::new(
+            Kind::Conflict,
+            format!(
+                "volume '{}' exists, and may have been written since its restore",
+                there.name
+            ),
+            "go on with it as it is with --keep-existing, or delete it for the backup's content",
+        )),
         Ok(_) | Err(Error::NotFound(_)) => Ok(()),
         Err(error) => Err(to_cli_error(error)),
     }

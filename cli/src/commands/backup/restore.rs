@@ -37,7 +37,6 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
             args,
         )?,
         Ok(there) if !args.keep_existing && is_whole(&there) => return Err(taken(new)),
-        Ok(there) if !args.keep_existing && was_attached(&there) => return Err(used(new)),
         there => check_resumed(there.map_err(to_cli_error)?, &args.settings.0)?,
     };
     // The newest backup may have been another when this was begun, or be deleted by now.
@@ -107,14 +106,6 @@ fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError>
         format!("volume '{}' exists, and does not have {lacking}", volume.name),
         "resume its restore without those flags, or choose another name",
     ))
-}
-
-pub(super) fn used(name: &str) -> CliError {
-    CliError::new(
-        Kind::Conflict,
-        format!("volume '{name}' exists, and may have been written since its restore began"),
-        "go on with it as it is with --keep-existing, or delete it for the backup's content",
-    )
 }
 
 pub(super) fn taken(name: &str) -> CliError {

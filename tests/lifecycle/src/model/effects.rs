@@ -148,9 +148,8 @@ impl Cluster {
             self.add(step.other, volume)?;
         }
         let volume: &mut Volume = self.volumes.get_mut(step.other)?;
-        // Only an unfinished restore is resumed, and only while that gives the backup's content.
-        let is_untouched: bool = backup.is_none_or(|data| data.image.written == volume.data.image.written);
-        require(volume.content == Content::Restoring && is_untouched)?;
+        // Only an unfinished restore is resumed. What clients have written meanwhile stays.
+        require(volume.content == Content::Restoring)?;
         if step.operation == Restore {
             volume.content = Content::Whole;
         }
