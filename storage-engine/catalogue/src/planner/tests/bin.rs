@@ -203,6 +203,8 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
             follows: user.is_some(),
             ..Terms::default()
         };
+        // Terms need the pool and the count that the planner records.
+        scene.look(0);
         scene.run(TenancyCommand::SetTerms(FIRST, Terms::default(), terms));
         let full = scene.seen().capacities[&disk(4)];
         scene.look(0);
