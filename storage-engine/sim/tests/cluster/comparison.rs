@@ -93,6 +93,42 @@ impl Scene {
         assert!(self.set_aside().is_empty());
     }
 
+    /// Node 1 loses a write, and node 0 has not compared it since.
+    fn with_unnoticed_difference(seed: u64) -> Self {
+        let mut scene = Self::new(seed, 3);
+        scene.set_mode(ComparisonMode::Off);
+        scene.forge_next_entry(&[1]);
+        scene.cluster.run(A_WHILE);
+        scene
+    }
+
+    /// Does what the catalogue does with a report.
+    fn record_difference(&mut self, nodes: &[usize]) {
+        let difference = self.cluster.differences[&VOLUME].clone();
+        let recorded = Command::SetComparison(ComparisonMode::On, vec![(VOLUME, difference)]);
+        for node in nodes {
+            self.cluster.command(*node, recorded.clone()).unwrap();
+        }
+    }
+
+    /// Salvages the volume from a node, and reads the disputed block there.
+    fn salvage_and_read(&mut self, node: usize) -> Bytes {
+        self.cluster.is_salvaged = true;
+        let change = MemberChange::Salvage(Salvage {
+            survivor: self.spec.members[node],
+            replica_last: ReplicaId(3),
+            generation: 1,
+        });
+        self.cluster
+            .command(node, Command::ChangeMembers { group: VOLUME, change })
+            .unwrap();
+        let device = self.cluster.open(node, &self.spec);
+        let read = self
+            .cluster
+            .call_within(node, device, DISPUTED, Duration::from_secs(10));
+        read_bytes(read.unwrap())
+    }
+
     fn compare(&mut self) -> Comparison {
         match self.cluster.command(0, Command::Compare(VOLUME, ComparisonPace::Full)) {
             Ok(CommandReply::Compared(comparison)) => comparison,
@@ -197,16 +233,68 @@ fn leadership_is_not_handed_to_a_replica_that_has_just_gone_wrong() {
 }
 
 #[test]
-fn a_new_leader_finds_a_difference_before_it_serves() {
-    for seed in 0..8 {
-        let mut scene = Scene::new(20 + seed, 3);
-        scene.forge_next_entry(&[1]);
+fn nobody_serves_if_it_is_unknown_which_version_clients_have_seen() {
+    for seed in 0..4 {
+        let mut scene = Scene::with_unnoticed_difference(20 + seed);
         scene.cluster.crash(0);
-        assert!(scene.set_aside().is_empty(), "it is too early to tell");
         let device = scene.cluster.open(3, &scene.spec);
         let read = scene.cluster.call_within(3, device, DISPUTED, Duration::from_secs(10));
-        assert!(read.is_some() && scene.set_aside().len() == 1, "seed {seed}");
+        assert!(read.is_none(), "seed {seed}");
+        scene.cluster.crash(3);
+        scene.cluster.run(Duration::from_secs(40));
+        assert_eq!(scene.set_aside(), [1, 2, 3], "seed {seed}");
+        assert!(scene.salvage_and_read(2) == vec![7; 4096], "seed {seed}");
     }
+}
+
+#[test]
+fn a_former_leader_that_is_reached_again_settles_a_difference() {
+    for seed in 0..4 {
+        let mut scene = Scene::with_unnoticed_difference(60 + seed);
+        scene.cluster.isolate(0);
+        scene.cluster.run(2 * A_WHILE);
+        assert!(scene.set_aside().is_empty(), "seed {seed}");
+        scene.cluster.heal();
+        let read = scene.cluster.call_within(0, scene.device, DISPUTED, 5 * A_WHILE);
+        assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
+        assert_eq!(scene.set_aside(), [2], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_former_leader_that_has_lost_its_running_digest_serves_alone() {
+    for seed in 0..4 {
+        let mut scene = Scene::with_unnoticed_difference(70 + seed);
+        scene.cluster.kill(0);
+        scene.cluster.run(2 * A_WHILE);
+        scene.cluster.start(0);
+        scene.cluster.await_recovery();
+        let device = scene.cluster.open(3, &scene.spec);
+        let read = scene.cluster.call_within(3, device, DISPUTED, 5 * A_WHILE);
+        assert!(read_bytes(read.unwrap()) == vec![7; 4096], "seed {seed}");
+        assert_eq!(scene.set_aside(), [2, 3], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_write_that_only_a_replica_set_aside_still_has_reaches_the_version_in_use() {
+    let mut scene = Scene::new(13, 3);
+    scene.diverge(&[2]);
+    scene.compare();
+    scene.record_difference(&[0, 1, 2]);
+    scene.cluster.crash(1);
+    let (offset, length) = (8192, 4096);
+    scene.write(offset);
+    scene.cluster.crash(0);
+    scene.cluster.start(1);
+    scene.cluster.await_recovery();
+    scene.record_difference(&[1]);
+    let device = scene.cluster.open(3, &scene.spec);
+    for op in [BlockOp::Read { offset, length }, DISPUTED] {
+        let read = scene.cluster.call_within(3, device, op, 5 * A_WHILE);
+        assert!(read_bytes(read.unwrap()) == vec![7; 4096]);
+    }
+    assert_eq!(scene.cluster.leader(VOLUME), Some(1));
 }
 
 #[test]
@@ -313,12 +401,8 @@ fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
     };
     assert!(one.ranges.iter().eq([&(LEAF * 512..(LEAF + 1) * 512)]), "{one:?}");
     assert_eq!((one.version, scene.set_aside()), (other.version, vec![2, 3]));
-    let difference = scene.cluster.differences[&VOLUME].clone();
-    let recorded = Command::SetComparison(ComparisonMode::On, vec![(VOLUME, difference)]);
     scene.cluster.crash(0);
-    for node in [1, 2] {
-        scene.cluster.command(node, recorded.clone()).unwrap();
-    }
+    scene.record_difference(&[1, 2]);
 
     let (offset, length) = (LEAF * LEAF_BYTES + 4096, 4096);
     let device = scene.cluster.open(3, &scene.spec);
@@ -338,21 +422,7 @@ fn two_replicas_that_agree_do_not_outvote_the_one_that_clients_know() {
 
     // A person chooses the other version.
     scene.cluster.crash(0);
-    scene.cluster.is_salvaged = true;
-    let change = MemberChange::Salvage(Salvage {
-        survivor: scene.spec.members[1],
-        replica_last: ReplicaId(3),
-        generation: 1,
-    });
-    scene
-        .cluster
-        .command(1, Command::ChangeMembers { group: VOLUME, change })
-        .unwrap();
-    let device = scene.cluster.open(1, &scene.spec);
-    let read = scene
-        .cluster
-        .call_within(1, device, BlockOp::Read { offset, length }, Duration::from_secs(10));
-    assert!(read_bytes(read.unwrap()) == vec![0; 4096]);
+    assert!(scene.salvage_and_read(1) == vec![0; 4096]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Installs a received state in place of the replica's own.
 
-use cairn_api::ids::{GroupId, LogIndex, Term};
+use cairn_api::ids::{GroupId, LogIndex};
 use cairn_format::entry::EntryId;
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
@@ -85,7 +85,7 @@ impl Group {
         }
         // All of it is contained in the state.
         self.applied = Applied::new(index, state.term.get());
-        self.comparing.install(index, Term(self.term()));
+        self.comparing.install(index);
         self.reads.note_installation();
         self.early_acks.applied(index);
         self.attachment.install(&state);

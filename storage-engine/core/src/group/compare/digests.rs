@@ -69,7 +69,6 @@ impl Group {
             round: message.round,
             first_leaf: question.first_leaf,
         };
-        self.comparing.record.followed = message.term;
         self.note_difference(message.from, &question.set_aside);
         question.previous.into_iter().for_each(|own| self.comparing.adopt(own));
         if self.applied.index() > message.at.get() {
@@ -104,7 +103,7 @@ impl Group {
         let digests: Option<Digests> = has_own_state.then(|| Digests {
             running: self.comparing.running,
             state: self.state_digest(),
-            served: self.comparing.record.served,
+            served: self.comparing.served,
             map,
         });
         if asked.by == self.replica {

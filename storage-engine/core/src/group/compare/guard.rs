@@ -11,11 +11,17 @@
 //!
 //! While a replica is set aside, no member is promoted or removed, and no state is offered to it or by it: each would destroy a
 //! version. It still follows and votes. It may also be elected, since its log may be the longest, but then serves nobody and hands over,
-//! as a witness does. Its disk's clones do not read from it. So clients never change to another version. After a restart only the catalogue
-//! knows, so until the disk has been told, a replica puts off its campaign and serves no snapshot.
+//! as a witness does. Its disk's clones do not read from it. So once a difference is found, clients never change to another version. One
+//! that is not found yet cannot be guarded against. After a restart only the catalogue knows, so until the disk has been told, a replica
+//! puts off its campaign and serves no snapshot.
+//!
+//! It also counts towards the quorum of a write, or one more failure would stall the volume. That loses no write: the entry is in its log
+//! as in any other, so no replica that lacks the entry is elected, and as the leader it passes the entry on before it hands over. If its
+//! log no longer reaches back, nobody serves, and a salvage from the replica that is behind says that there are later writes.
 //!
 //! Two leaders may each find the other different before they hear of it. The catalogue takes the first report. The finding of a replica
-//! that is set aside itself is void, so one version always remains to serve.
+//! that was set aside before is void, so the two do not set each other aside. Only a new leader that cannot tell which version clients know
+//! leaves none to serve ([`super::probation`]).
 
 use cairn_api::ids::ReplicaId;
 use cairn_format::member::MemberChange;

@@ -21,7 +21,7 @@
 //! # What a difference does
 //! It is never settled by counting, because replicas that have gone wrong in the same way agree. The leader goes on serving the version
 //! that its clients have seen, and the replicas that differ from it are *set aside* ([`guard`]) until a person salvages the volume from
-//! one version. The catalogue keeps that across restarts.
+//! one version. If nobody can tell which version that is, all are set aside. The catalogue keeps that across restarts.
 
 mod digests;
 mod guard;
@@ -47,7 +47,8 @@ pub(super) struct Comparing {
     asked: Option<digests::Asked>,
     /// The running digest at the index of the last answer.
     last: Option<(LogIndex, RunningDigest)>,
-    record: probation::Record,
+    /// The last term in which the replica has served clients with its present state; 0 for none.
+    served: Term,
     finding: Option<guard::Finding>,
     leading: Option<Box<Leading>>,
 }
@@ -71,10 +72,10 @@ struct Leading {
 impl Comparing {
     /// For a replica that starts from what its disk has.
     pub(super) fn start(found: &Recovered) -> Self {
-        Self::new(found.applied, probation::Record::of_log(&found.log, found.replica))
+        Self::new(found.applied, probation::served_before_start(&found.log, found.replica))
     }
 
-    const fn new(applied: u64, record: probation::Record) -> Self {
+    const fn new(applied: u64, served: Term) -> Self {
         Self {
             running: RunningDigest {
                 since: LogIndex(applied),
@@ -83,17 +84,17 @@ impl Comparing {
             due: u64::MAX,
             asked: None,
             last: None,
-            record,
+            served,
             finding: None,
             leading: None,
         }
     }
 
-    /// A received state has replaced the replica's own, in this term.
-    pub(super) fn install(&mut self, applied: u64, term: Term) {
+    /// A received state has replaced the replica's own.
+    pub(super) fn install(&mut self, applied: u64) {
         *self = Self {
             finding: self.finding.take(),
-            ..Self::new(applied, probation::Record::following(term))
+            ..Self::new(applied, Term(0))
         };
     }
 

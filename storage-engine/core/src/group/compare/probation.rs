@@ -3,14 +3,26 @@
 //! The former leader may be dead, so the vote cannot depend on a comparison. Instead the winner is on *probation*: it takes no write
 //! and answers no read until its first round, at its first entry, has ended. That costs one round trip after the commit of that entry.
 //!
+//! Its *peers* are the other data voters that are not set aside. Only they can dispute its version: a learner has yet to prove its own.
+//!
 //! | what the round shows | what follows |
 //! |---|---|
-//! | no difference | it serves |
-//! | the last leader that it has followed, or a later one, differs from it | clients know that one's version: it sets itself aside, and hands over |
-//! | any other difference | it sets those followers aside before it serves. Nobody here can tell what clients have seen |
+//! | no peer differs, or the replica that served last has the leader's version | it serves, and sets aside those that differ |
+//! | the replica that served last has another version, or cannot tell which of two it has | it sets itself aside, and hands over |
+//! | a peer differs, and it is unknown who served last | it waits for the other peers, and then sets all data voters aside |
 //!
-//! No minority may stall a volume, so the wait is bounded. Once one follower has answered, the others have [`GRACE_TICKS`]. So has a
-//! follower that is linked but not comparable, if there is no other. Answers that come later are judged as in any round.
+//! In the last case any choice could change what clients have read, so the volume serves nobody until a person salvages it.
+//!
+//! # Who served last
+//! Each answer has the last term in which its sender served. A leader serves only after it has committed an entry of its term, so
+//! nobody has served in a later term than that of the entry before the new leader's first. A replica that names this term served last.
+//! That term's leader may never have served, though. Then the latest term that is named counts, but only once all peers have answered.
+//!
+//! # How long it waits
+//! If every quorum includes a peer, the leader waits for one peer's answer without a limit. That lets no minority stall the volume,
+//! since the same peers have to take each write. Otherwise the peers are a minority, and have an election timeout. Once one follower
+//! has answered, the others have [`GRACE_TICKS`]. So has a follower that is linked but not comparable, if there is no other. Answers
+//! that come later are judged as in any round.
 
 use std::time::Duration;
 
@@ -24,53 +36,56 @@ use crate::group::{BASE, Group, GroupLog};
 
 const GRACE_TICKS: u32 = 2;
 
-/// The last terms in which a replica has had each role with its present state; 0 for none. They tell whose version clients know.
-#[derive(Clone, Copy)]
-pub(super) struct Record {
-    /// It has served clients as the leader.
-    pub(super) served: Term,
-    /// Another leader has compared it.
-    pub(super) followed: Term,
+/// A replica, and its digests in the round.
+type Version<'a> = (ReplicaId, &'a Digests);
+
+/// What a new leader concludes from its round.
+enum Verdict {
+    Wait,
+    Serve,
+    /// These replicas, which include the leader, are set aside on the word of `by`.
+    SetAside {
+        by: ReplicaId,
+        replicas: Vec<ReplicaId>,
+    },
 }
 
-impl Record {
-    pub(super) const fn following(term: Term) -> Self {
-        Self {
-            served: Term(0),
-            followed: term,
-        }
-    }
+/// The last term in which a replica that starts has served; 0 if its log does not tell. One that has voted for itself in the term of
+/// its last entry has led that term, unless the vote was split.
+pub(super) fn served_before_start(log: &GroupLog, replica: ReplicaId) -> Term {
+    let last: u64 = log.term_at(log.last()).unwrap_or_default();
+    let has_led: bool = (log.hard_state().term, log.hard_state().vote) == (last, replica.get());
+    Term(if has_led { last } else { 0 })
+}
 
-    /// After a start. A replica that has voted for itself in the term of its last entry has led that term, unless the vote was split.
-    pub(super) fn of_log(log: &GroupLog, replica: ReplicaId) -> Self {
-        let last: Term = Term(log.term_at(log.last()).unwrap_or_default());
-        match (log.hard_state().term, log.hard_state().vote) == (last.get(), replica.get()) {
-            true => Self {
-                served: last,
-                followed: Term(0),
-            },
-            false => Self::following(last),
-        }
-    }
+/// The replica that has served in the latest term, if that is at least `earliest`. After a split vote several may name that term, and
+/// then they have to agree.
+fn last_server<'a>(versions: &[Version<'a>], earliest: Term) -> Option<Version<'a>> {
+    let latest: Term = versions.iter().map(|(_, own)| own.served).max()?;
+    let mut claims = versions.iter().copied().filter(|(_, own)| own.served == latest);
+    let first: Version<'a> = claims.next()?;
+    (latest >= earliest && claims.all(|(_, own)| own.agrees_with(first.1))).then_some(first)
+}
+
+/// The replicas that may lack the version of the one that served last. If that has restarted, it has lost its running digest, and can
+/// agree with two that differ from each other. Neither of those is trusted.
+fn suspects(versions: &[Version<'_>], (server, known): Version<'_>) -> Vec<ReplicaId> {
+    let is_disputed = |own: &Digests| {
+        let mut trusted = versions.iter().filter(|(_, other)| other.agrees_with(known));
+        trusted.any(|(_, other)| !other.agrees_with(own))
+    };
+    let disputed = versions
+        .iter()
+        .filter(|(replica, own)| *replica != server && is_disputed(own));
+    disputed.map(|(replica, _)| *replica).collect()
 }
 
 impl Round {
-    fn received(&self) -> impl Iterator<Item = (ReplicaId, &Digests)> {
+    fn received(&self) -> impl Iterator<Item = Version<'_>> {
         self.answers.iter().filter_map(|(replica, answer)| match answer {
             Answer::Received(digests) => Some((*replica, digests)),
             _ => None,
         })
-    }
-
-    /// The follower that has served later than the leader has served or followed anybody else, if its version is not the leader's.
-    fn rightful(&self, leader: Record) -> Option<(ReplicaId, &Digests)> {
-        let own: &Digests = self.own.as_ref()?;
-        let latest: Term = self.received().map(|(_, theirs)| theirs.served).max()?;
-        let claims = || self.received().filter(move |(_, theirs)| theirs.served == latest);
-        let is_later: bool = latest > leader.served && latest >= leader.followed;
-        claims()
-            .next()
-            .filter(|_| is_later && claims().all(|(_, theirs)| !own.agrees_with(theirs)))
     }
 
     /// Whether a leader on probation has waited enough. `has_unasked` tells of a follower that may yet become comparable.
@@ -92,7 +107,7 @@ impl Group {
     /// Whether a leader has begun to serve. It has then applied an entry of its term.
     #[inline]
     pub(in crate::group) fn has_passed_probation(&self) -> bool {
-        self.comparing.record.served.get() == self.term()
+        self.comparing.served.get() == self.term()
     }
 
     /// Whether a leader has to refuse writes, because they might overwrite a difference.
@@ -119,15 +134,16 @@ impl Group {
                 self.node.ping();
                 return true;
             }
-            if !self.has_waited_enough(context) {
-                return false;
+            match self.verdict(context) {
+                Verdict::Wait => return self.repeat_question(context),
+                Verdict::Serve => _ = self.continue_round(context),
+                Verdict::SetAside { by, replicas } => {
+                    self.stand_aside(context, by, &replicas);
+                    return true;
+                }
             }
-            if self.yield_to_former_leader(context) {
-                return true;
-            }
-            self.continue_round(context);
         }
-        self.comparing.record.served = Term(self.term());
+        self.comparing.served = Term(self.term());
         true
     }
 
@@ -150,27 +166,86 @@ impl Group {
         true
     }
 
-    fn has_waited_enough(&self, context: &DiskContext) -> bool {
-        self.round().is_none_or(|round| {
-            let is_linked = |replica: ReplicaId| self.address(replica).is_some_and(|disk| context.links.is_up(disk));
-            let mut unasked = self.data_followers().filter(|own| !round.answers.contains_key(own));
-            round.ends_probation(context, unasked.any(is_linked))
-        })
-    }
-
-    /// Sets this replica aside if the one that has served last has another version, with all others that differ from that.
-    fn yield_to_former_leader(&mut self, context: &mut DiskContext) -> bool {
-        let Some(round) = self.round() else { return false };
-        let former: Option<(ReplicaId, &Digests)> = round.rightful(self.comparing.record);
-        let Some((former, known)) = former.filter(|(replica, _)| !self.is_set_aside(*replica)) else {
+    /// Asks again, once in each election timeout, those whose answer is lost or who had none. Returns whether it did.
+    fn repeat_question(&mut self, context: &mut DiskContext) -> bool {
+        let (applied, has_peers_answer): (u64, bool) = (self.applied.index(), self.versions().len() > 1);
+        let timeout: Duration = context.config.timing.election_timeout();
+        let Some(round) = self
+            .round_mut()
+            .filter(|own| context.now.since(own.asked_at) >= timeout)
+        else {
             return false;
         };
-        let others = round.received().filter(|(_, theirs)| !theirs.agrees_with(known));
-        let different: Vec<ReplicaId> = others.map(|(replica, _)| replica).chain([self.replica]).collect();
-        tracing::error!(group = %self.spec.group, %former, "the new leader differs from the former one, and is set aside");
-        self.note_difference(former, &different);
+        if applied > round.at.get() && !has_peers_answer {
+            // The followers may be beyond the index, too.
+            self.begin_round(context);
+        } else {
+            round.answers.retain(|_, own| !matches!(own, Answer::Missed));
+            self.ask_awaited(context);
+        }
+        true
+    }
+
+    /// See the module.
+    fn peers(&self) -> impl Iterator<Item = ReplicaId> {
+        let followers = self.data_followers();
+        followers.filter(move |own| self.members.applied().is_voter(*own) && !self.is_set_aside(*own))
+    }
+
+    /// The leader's own version, and then those of the peers that have answered. Empty until it has its own.
+    fn versions(&self) -> Vec<Version<'_>> {
+        let Some((round, own)) = self.round().and_then(|round| Some((round, round.own.as_ref()?))) else {
+            return Vec::new();
+        };
+        let theirs = round
+            .received()
+            .filter(|(replica, _)| self.peers().any(|peer| peer == *replica));
+        std::iter::once((self.replica, own)).chain(theirs).collect()
+    }
+
+    /// The term of the entry before this leader's first, or a later one if the log no longer tells.
+    fn preceding_term(&self) -> Term {
+        let mut terms = (0..=self.applied.index())
+            .rev()
+            .map_while(|index| self.node.store().term_at(index));
+        Term(terms.find(|term| *term != self.term()).unwrap_or(self.term() - 1))
+    }
+
+    fn verdict(&self, context: &DiskContext) -> Verdict {
+        let Some(round) = self.round() else {
+            return Verdict::Serve;
+        };
+        let versions: Vec<Version<'_>> = self.versions();
+        let (peers, voters): (usize, usize) = (self.peers().count(), self.members.applied().voters.len());
+        let needs_peer: bool = voters - peers <= voters / 2;
+        let is_linked = |replica: ReplicaId| self.address(replica).is_some_and(|disk| context.links.is_up(disk));
+        let mut unasked = self.data_followers().filter(|own| !round.answers.contains_key(own));
+        if (needs_peer && versions.len() < 2) || !round.ends_probation(context, unasked.any(is_linked)) {
+            return Verdict::Wait;
+        }
+        if versions.iter().all(|(_, theirs)| theirs.agrees_with(versions[0].1)) {
+            return Verdict::Serve;
+        }
+        let has_all: bool = versions.len() > peers;
+        let earliest: Term = if has_all { Term(1) } else { self.preceding_term() };
+        match last_server(&versions, earliest).map(|server| (server.0, suspects(&versions, server))) {
+            Some((by, replicas)) if replicas.contains(&self.replica) => Verdict::SetAside { by, replicas },
+            Some(_) => Verdict::Serve,
+            None if has_all || round.is_over(context) => Verdict::SetAside {
+                by: self.replica,
+                replicas: self.peers().chain([self.replica]).collect(),
+            },
+            None => Verdict::Wait,
+        }
+    }
+
+    /// Sets these replicas aside, this one among them, and hands over if another is left.
+    fn stand_aside(&mut self, context: &mut DiskContext, by: ReplicaId, replicas: &[ReplicaId]) {
+        tracing::error!(group = %self.spec.group, ?replicas, "these replicas may lack the version that clients know, and are set aside");
+        self.note_difference(by, replicas);
+        // A question tells the followers. The successor would otherwise take this leader for a peer that may have served.
+        self.begin_round(context);
         self.forget_round();
         self.tick_guards(context);
-        true
     }
 }

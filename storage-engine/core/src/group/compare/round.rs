@@ -34,7 +34,7 @@ pub(super) struct Round {
     pub(super) at: LogIndex,
     pub(super) question: Question,
     pub(super) began: Timestamp,
-    asked_at: Timestamp,
+    pub(super) asked_at: Timestamp,
     pub(super) own: Option<Digests>,
     pub(super) answers: BTreeMap<ReplicaId, Answer>,
 }
@@ -93,9 +93,16 @@ impl Group {
         let progress = self.node.raft.prs().get(replica.get());
         progress.is_some_and(|own| own.state != ProgressState::Snapshot && own.matched >= mark.max(1))
             && !self.members.applied().is_witness(replica)
-            && self.is_live(context, replica)
+            && (self.is_live(context, replica) || self.has_carried_new_leader(context, replica))
             && self.is_close(replica)
             && !self.waits_for_rebuilds(context, replica)
+    }
+
+    /// Whether it has all that a leader on probation has committed. Its disk may be stalled, but there may be nobody else to ask.
+    fn has_carried_new_leader(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        !self.has_passed_probation()
+            && self.answers_in_time(context, replica)
+            && self.matched(replica) >= self.node.raft.raft_log.committed
     }
 
     /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
