@@ -4,13 +4,18 @@
 //! the engine's own pod, and carries only public data:
 //!
 //! 1. The init container [`REQUEST`] generates a key, and exits with the public half as its termination message ([`super::host`]).
-//! 2. The kubelet copies that message to the pod's status, which no other kubelet may write under the NodeRestriction admission plugin.
+//! 2. The kubelet copies that message to the pod's status, where nobody else may change it.
 //! 3. The operator certifies the key for the pod's `spec.nodeName`, and annotates the pod with the certificate and the CA bundle.
 //! 4. The downward API shows both to a sidecar, which installs them with the key in a directory on the host. The engine reloads them.
 //!
 //! **Who can get a certificate.** Only pods with the engines' service account are served. A kubelet can create mirror pods, but none with
-//! a service account, so a node without an engine gets nothing. Whoever may create such pods can also mount the CA's Secret. Whoever
-//! may write the status of pods in this namespace can get an engine's certificate, too.
+//! a service account, so a node without an engine gets nothing. Whoever may create such pods can also mount the CA's Secret.
+//!
+//! **Who can write the exchange.** The right to write `pods/status`, which many network plugins have on every node, covers the request,
+//! and also a pod's annotations and labels: its certified key, the CAs that it trusts, and its configuration. A stored pod does not say who
+//! wrote it, so the chart's admission policy `cairn-pod-status` decides. It takes a request only from the kubelet of `spec.nodeName`, which
+//! has that node's key anyway, and Cairn's annotations and labels from no status at all. Exempt is whoever may patch the pod itself, and so
+//! its image. A token in the request would not do: everybody who reads pods would see it, and it would leave the annotations open.
 //!
 //! **Without the operator** a new or rebooted pod starts with the files on the host. Only a node's first engine has to wait.
 //!

@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 
 /// The cluster-scoped objects of the chart and the operator, and their marks on nodes.
 const TRACES: &str = "kubectl get namespaces,crds,csidrivers,clusterroles,clusterrolebindings,priorityclasses -o name
+    kubectl get validatingadmissionpolicies,validatingadmissionpolicybindings -o name
     kubectl get nodes -o jsonpath='{.items[*].metadata.labels} {.items[*].spec.taints}'";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {

@@ -1,8 +1,9 @@
-//! Metrics and support bundles, under default settings.
+//! Metrics, support bundles and engines' certificates, under default settings.
 
 use anyhow::{Result, ensure};
 use cairn_support::{apt, progress};
 use cairn_tests::prometheus::Prometheus;
+use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::scenarios::claims::claim;
@@ -23,6 +24,18 @@ kind: BackupSchedule
 metadata: {name: payroll-backups}
 spec: {schedule: '@yearly', target: none, claims: {}}
 ";
+/// The rights of a network plugin's node agent, also for the kubelet of a node that has no engine.
+const AGENT: &str = "apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: agent}
+rules: [{apiGroups: [''], resources: [pods], verbs: [get]}, {apiGroups: [''], resources: [pods/status], verbs: [get, patch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: agent}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: agent}
+subjects: [{kind: User, name: agent}, {kind: User, name: 'system:node:other'}]
+";
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
@@ -35,6 +48,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     await_fields(cluster, &format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
     progress::during("the chart's monitors get names", |_| monitors_get_names(cluster))?;
     progress::during("a pod gets metrics without names", |_| a_pod_gets_no_names(cluster))?;
+    progress::during("a writer of pods' status gets no certificate", |_| {
+        status_gives_no_certificate(cluster)
+    })?;
     progress::during("a support bundle has no token", |_| bundle_has_no_token(cluster))
 }
 
@@ -77,6 +93,46 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
             .lines()
             .find(|line| line.contains(PRIVATE) || line.contains("=\"default"));
         ensure!(naming.is_none(), "{component} tells a pod: {naming:?}");
+    }
+    Ok(())
+}
+
+fn status_gives_no_certificate(cluster: &Cluster) -> Result<()> {
+    apply(cluster, "agent", AGENT)?;
+    let first: String = format!(
+        "get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine -o jsonpath={{.items[0].metadata.name}}"
+    );
+    let pod: String = typed(cluster, &first)?;
+    let replace = |path: &str| json!([{"op": "replace", "path": path, "value": "other"}]);
+    let request: Value = json!([
+        {"op": "test", "path": "/status/initContainerStatuses/0/name", "value": "request-certificate"},
+        {"op": "replace", "path": "/status/initContainerStatuses/0/state/terminated/message", "value": "another key"},
+    ]);
+    for (patch, is_allowed) in [
+        (
+            json!([{"op": "add", "path": "/metadata/annotations/network", "value": "own"}]),
+            true,
+        ),
+        (request, false),
+        (replace("/metadata/annotations/cairn.storage~1certificate.pem"), false),
+        (replace("/metadata/annotations/cairn.storage~1authority.pem"), false),
+        (replace("/metadata/labels/app.kubernetes.io~1component"), false),
+    ] {
+        for user in ["agent", "system:node:other"] {
+            let line: String = format!(
+                "patch pod {pod} -n {NAMESPACE} --as={user} --subresource=status --dry-run=server --type=json -p"
+            );
+            patiently("the policy decides", || {
+                let ran = cluster.kubectl().args(line.split(' ')).arg(patch.to_string()).run()?;
+                let is_expected: bool = if is_allowed {
+                    ran.code == Some(0)
+                } else {
+                    ran.stderr.contains("cairn-pod-status")
+                };
+                ensure!(is_expected, "{user} sends {patch}: {}", ran.text());
+                Ok(())
+            })?;
+        }
     }
     Ok(())
 }
