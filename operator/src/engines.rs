@@ -287,10 +287,11 @@ pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
     .next()
 }
 
+/// Any kubelet can create a mirror pod with any labels. If one passed for an engine without a certificate, all engines would admit
+/// callers without one.
 fn is_engine(pod: &Pod) -> bool {
-    pod.labels()
-        .get("app.kubernetes.io/component")
-        .is_some_and(|own| own == "engine")
+    let component: Option<&String> = pod.labels().get("app.kubernetes.io/component");
+    component.is_some_and(|own| own == "engine") && !pod.annotations().contains_key("kubernetes.io/config.mirror")
 }
 
 fn sorted<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<EnginePod> {
@@ -361,6 +362,15 @@ mod tests {
 
     fn container(state: &serde_json::Value, last: &serde_json::Value) -> serde_json::Value {
         json!({"name": "engine", "image": "cairn:1", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last})
+    }
+
+    #[test]
+    fn a_mirror_pod_is_no_engine() {
+        for (annotations, expected) in [(json!({}), true), (json!({"kubernetes.io/config.mirror": "x"}), false)] {
+            let pod =
+                json!({"metadata": {"labels": {"app.kubernetes.io/component": "engine"}, "annotations": annotations}});
+            assert_eq!(is_engine(&serde_json::from_value(pod).unwrap()), expected);
+        }
     }
 
     #[test]
