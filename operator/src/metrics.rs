@@ -1,6 +1,6 @@
 //! The operator's Prometheus endpoint, `/metrics`. Only the leading replica exports metrics about objects.
 //!
-//! Only a scraper with [the token](crate::pki::scrape_token) gets the names of namespaces, schedules and copies.
+//! Only a scraper with [the token](crate::pki::scrape_token) gets the names of namespaces, schedules, copies and targets.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     let told = move |headers: HeaderMap| async move {
         let page: String = match headers.get(header::AUTHORIZATION) {
             Some(shown) if cairn_tls::bearer::admits(TOKEN_FILE.as_ref(), shown.as_bytes()) => text(),
-            _ => cairn_telemetry::without_names(&text()),
+            _ => cairn_telemetry::without_names(&text(), |_| None),
         };
         ([(header::CONTENT_TYPE, OPENMETRICS)], page)
     };

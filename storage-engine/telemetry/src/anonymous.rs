@@ -1,12 +1,22 @@
-//! A page of metrics for a scraper without authority: every series, so that every alert still fires, but no tenant's names.
+//! A page of metrics for a scraper without authority: every series, so that every alert still fires, but no name except those of nodes.
 //!
-//! A series of a volume is unique without those labels, and gets empty values. In any other, each name becomes its rank among the page's
-//! names of that label. Unlike a hash, a rank cannot be used to test a guess.
+//! A volume's name becomes its number, which is the same on every engine and at every scrape, as joins and rates need. That makes its
+//! series unique, so their other names become empty. In any other series, each name becomes its rank among the page's names of that label.
+//! Unlike a hash, neither can be used to test a guess.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The labels whose values tenants choose, or that name them.
-const NAMING: [&str; 6] = ["claim", "class", "copy", "namespace", "schedule", "tenant"];
+const VOLUME: &str = "volume";
+
+/// Whether a label has one of Cairn's own words or ids, or a node's name. One that is not listed is hidden, so a new one reveals nothing.
+fn is_public(label: &str, value: &str) -> bool {
+    match label {
+        "disk" | "le" | "listener" | "node" | "op" | "peer" | "service" | "stage" | "version" => true,
+        // A quota for one pool is `capacity/POOL`.
+        "resource" => !value.contains('/'),
+        _ => false,
+    }
+}
 
 /// A line of the OpenMetrics text format that has labels.
 struct Series<'a> {
@@ -38,20 +48,27 @@ impl<'a> Series<'a> {
         })
     }
 
-    fn is_of_volume(&self) -> bool {
-        self.labels.iter().any(|(label, _)| *label == "volume")
+    fn volume(&self) -> Option<&'a str> {
+        self.labels
+            .iter()
+            .find(|(label, _)| *label == VOLUME)
+            .map(|(_, name)| *name)
     }
 }
 
-/// See the module. A line whose labels cannot be read is left out.
-pub fn without_names(page: &str) -> String {
+/// See the module. A line is left out if its labels cannot be read, or if `number_of` does not know its volume.
+pub fn without_names(page: &str, number_of: impl Fn(&str) -> Option<u64>) -> String {
     let mut names: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for series in page
         .lines()
         .filter_map(Series::parse)
-        .filter(|series| !series.is_of_volume())
+        .filter(|series| series.volume().is_none())
     {
-        for (label, name) in series.labels.into_iter().filter(|(label, _)| NAMING.contains(label)) {
+        for (label, name) in series
+            .labels
+            .into_iter()
+            .filter(|(label, name)| !is_public(label, name))
+        {
             names.entry(label).or_default().insert(name);
         }
     }
@@ -64,12 +81,17 @@ pub fn without_names(page: &str) -> String {
             return Some(format!("{line}\n"));
         }
         let series: Series<'_> = Series::parse(line)?;
+        let number: Option<u64> = match series.volume() {
+            Some(name) => Some(number_of(name)?),
+            None => None,
+        };
         let shown = series
             .labels
             .iter()
-            .map(|&(label, name)| match ranks.get(&(label, name)) {
-                _ if !NAMING.contains(&label) => format!("{label}=\"{name}\""),
-                Some(rank) if !series.is_of_volume() => format!("{label}=\"hidden-{rank}\""),
+            .map(|&(label, name)| match (number, ranks.get(&(label, name))) {
+                _ if is_public(label, name) => format!("{label}=\"{name}\""),
+                (Some(number), _) if label == VOLUME => format!("{label}=\"hidden-{number}\""),
+                (None, Some(rank)) => format!("{label}=\"hidden-{rank}\""),
                 _ => format!("{label}=\"\""),
             });
         Some(format!(
@@ -92,7 +114,11 @@ mod tests {
 used{tenant="zoo",resource="bytes"} 1
 used{tenant="a\",b=\\",resource="bytes"} 2
 limit{tenant="zoo",resource="bytes"} 3
-info{volume="pvc-1",claim="zoo/db",tenant="zoo",zone="east"} 1
+limit{tenant="zoo",resource="capacity/zoo-pool"} 5
+info{volume="zoo-db",claim="zoo/db",tenant="zoo",zone="east"} 1
+requests{volume="zoo-db",op="read"} 6
+requests{volume="gone",op="read"} 7
+up{path="/mnt/zoo",disk="d"} 1
 torn{tenant="zoo
 plain 4
 # EOF
@@ -101,10 +127,13 @@ plain 4
 used{tenant="hidden-2",resource="bytes"} 1
 used{tenant="hidden-1",resource="bytes"} 2
 limit{tenant="hidden-2",resource="bytes"} 3
-info{volume="pvc-1",claim="",tenant="",zone="east"} 1
+limit{tenant="hidden-2",resource="hidden-1"} 5
+info{volume="hidden-17",claim="",tenant="",zone=""} 1
+requests{volume="hidden-17",op="read"} 6
+up{path="hidden-1",disk="d"} 1
 plain 4
 # EOF
 "#;
-        assert_eq!(without_names(page), expected);
+        assert_eq!(without_names(page, |name| (name == "zoo-db").then_some(17)), expected);
     }
 }

@@ -61,7 +61,10 @@ fn metrics_need_authority_for_names(cluster: &mut Cluster) -> Result<()> {
         let header = format!("Authorization: Bearer {token}");
         let page = curl.args(["-sSf", "--noproxy", "*", "-H", &header, &url]).ok()?.stdout;
         ensure!(
-            page.contains("cairn_volume_info{") && page.contains("acme") == has_names,
+            page.contains("cairn_volume_info{")
+                && ["acme", "volume=\"data\""]
+                    .iter()
+                    .all(|name| page.contains(name) == has_names),
             "with '{token}': {page}"
         );
     }

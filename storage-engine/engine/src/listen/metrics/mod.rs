@@ -1,6 +1,6 @@
 //! `/metrics`, `/healthz` and `/readyz` over HTTP.
 //!
-//! Everybody gets an answer, but only a scraper with authority gets the names of tenants and PVCs: one that has the token of
+//! Everybody gets an answer, but only a scraper with authority gets the names of volumes, tenants and PVCs: one that has the token of
 //! `metrics.token_file`, or that would be admitted without a certificate.
 
 mod collect;
@@ -73,7 +73,10 @@ async fn metrics(
     match encode(&mut text, &shared.registry) {
         Ok(()) => {
             if !scraper.has_authority(&shared.engine.config, &headers) {
-                text = cairn_telemetry::without_names(&text);
+                let view: Arc<Catalogue> = shared.engine.meta.view();
+                text = cairn_telemetry::without_names(&text, |name| {
+                    view.volume_or_kept(name).map(|volume| volume.group.get())
+                });
             }
             ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response()
         }

@@ -91,7 +91,7 @@ fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
         ensure!(pages.contains(metric), "{component} lacks {metric}");
         let naming: Option<&str> = pages
             .lines()
-            .find(|line| line.contains(PRIVATE) || line.contains("=\"default"));
+            .find(|line| line.contains(PRIVATE) || line.contains("=\"default") || line.contains("=\"pvc-"));
         ensure!(naming.is_none(), "{component} tells a pod: {naming:?}");
     }
     Ok(())
