@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use super::export_name::{Opener, parse_export};
 use super::since::{self, Entrant};
 use super::successor;
+use crate::access::calls;
 use crate::control::encryption;
 use crate::control::sleep;
 use crate::disks::DiskThread;
@@ -384,8 +385,8 @@ fn find<'a>(
 fn may_use(identity: Option<&Identity>, volume: &str) -> bool {
     identity.is_none_or(|identity| match identity.role {
         Role::Volume => identity.name == volume,
-        Role::Viewer => false,
-        Role::Engine | Role::Administrator | Role::Operator | Role::CsiController | Role::CsiNode => true,
+        // Both ways lead to the same data.
+        role => calls::nature("OpenNbd").is_for(role),
     })
 }
 
@@ -451,4 +452,30 @@ fn describe(volume: &VolumeRecord) -> String {
     let replicas: usize = volume.shape().data;
     let plural = if replicas == 1 { "replica" } else { "replicas" };
     format!("{replicas} {plural}, {}", ByteSize(volume.size_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_roles_that_may_tunnel_nbd_may_use_all_volumes() {
+        for (role, may_use_own, may_use_other) in [
+            (Role::Engine, true, true),
+            (Role::Administrator, true, true),
+            (Role::CsiController, true, true),
+            (Role::Volume, true, false),
+            (Role::Operator, false, false),
+            (Role::CsiNode, false, false),
+            (Role::Viewer, false, false),
+        ] {
+            let identity: Identity = Identity {
+                cluster: "prod".to_owned(),
+                role,
+                name: "own".to_owned(),
+            };
+            let found: [bool; 2] = ["own", "other"].map(|volume| may_use(Some(&identity), volume));
+            assert_eq!(found, [may_use_own, may_use_other], "{identity}");
+        }
+    }
 }
