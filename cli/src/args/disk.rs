@@ -14,8 +14,8 @@ pub enum DiskCommand {
     /// Format a device, a partition or a file for an engine
     ///
     /// Formatting destroys existing data. A disk that is not empty is therefore refused without --force, whether it has a
-    /// known signature (a filesystem, a partition table, LVM, RAID or Cairn) or unknown data. Beyond its first MiB,
-    /// a device is only sampled for data. A file is filled with zeros, so that later writes never have to allocate
+    /// known signature (a filesystem, a partition table, LVM, RAID or Cairn) or unknown data. A device above
+    /// 512 MiB is only sampled for data. A file is filled with zeros, so that later writes never have to allocate
     /// blocks.
     #[command(after_help = "Examples:
   cairn disk format /dev/sdb
@@ -41,7 +41,7 @@ pub enum DiskCommand {
     Devices(DevicesArgs),
     /// Add a device or a directory to a running engine, permanently
     ///
-    /// An empty device is formatted. A device that contains data or is in use is refused; beyond its first MiB, it is
+    /// An empty device is formatted. A device that contains data or is in use is refused; one above 512 MiB is
     /// only sampled for data. The engine remembers the disk, so it needs no section in the configuration, and finds it
     /// after a restart even if its device name changes.
     /// The command is idempotent. In a directory, it allocates the file cairn.disk, or enlarges it online.

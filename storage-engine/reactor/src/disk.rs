@@ -8,7 +8,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, ByteSize};
@@ -94,7 +94,7 @@ pub fn inspect(path: &Path) -> Result<Superblock, DiskError> {
 }
 
 /// What a disk holds: a file system, a partition table, a Cairn disk, or unknown data; `None` if all of a file, or both
-/// ends and all samples of a device, are zeros.
+/// ends and a few samples of a device, are zeros. [`format()`] reads more of a device, and may still refuse it.
 pub fn recognise(path: &Path) -> Result<Option<String>, DiskError> {
     examine(path, recognise::recognise)?.map_or_else(|| examine(path, recognise::search), |found| Ok(Some(found)))
 }
@@ -168,9 +168,9 @@ fn format_locked(
     let file = open_exclusively(path, create)?;
     check_alignment(path, &file)?;
     let is_device = is_block_device(path, &file)?;
-    // Checked under the lock: another process may have created and filled the file since it was found missing.
-    let is_only_reserved: bool = options.no_zero && create && size_of(path, &file)? == 0;
     let found_bytes: u64 = size_of(path, &file)?;
+    // Checked under the lock: another process may have created and filled the file since it was found missing.
+    let is_only_reserved: bool = options.no_zero && create && found_bytes == 0;
     if let Some(regions) = options.regions {
         check_regions(path, options.size.map_or(found_bytes, |size| size.0), regions)?;
     }
@@ -178,9 +178,10 @@ fn format_locked(
         backing::overwrite_in_place(&file);
     }
     let size_bytes = settle_size(path, &file, options.size, is_device)?;
-    let created_unix_s = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs());
+    if is_device && !options.force {
+        refuse_data(path, &file, size_bytes)?;
+    }
+    let created_unix_s: u64 = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
     let regions: u8 = options.regions.unwrap_or_else(|| {
         if is_device {
             regions::suiting(&file, size_bytes)
@@ -198,17 +199,9 @@ fn format_locked(
             path: path.to_owned(),
             reason: error.to_string(),
         })?;
-    let whole = size_bytes & !(BLOCK_BYTES - 1);
-    let edge = (1_u64 << 20).min(whole);
-    let (first_end, last_start) = if is_device {
-        (edge, whole - edge)
-    } else {
-        (whole, whole)
-    };
-    let ranges = [0..first_end, last_start..whole];
     restrict(path, &file);
     if !is_only_reserved {
-        write_zeros(path, &file, &ranges, progress)?;
+        write_zeros(path, &file, &to_zero(size_bytes, is_device), progress)?;
     }
     let mut disk = Disk {
         file,
@@ -225,6 +218,31 @@ fn format_locked(
         sync_directory_of(path).map_err(|source| disk.io("flushing its directory", source))?;
     }
     Ok(superblock)
+}
+
+/// Searches a device that is locked, so that nothing mounts or formats it between the search and the first write.
+fn refuse_data(path: &Path, device: &File, size_bytes: u64) -> Result<(), DiskError> {
+    let path: PathBuf = path.to_owned();
+    match recognise::search_thoroughly(device, size_bytes) {
+        Ok(None) => Ok(()),
+        Ok(Some(found)) => Err(DiskError::Occupied { path, found }),
+        Err(source) => Err(DiskError::Io {
+            path,
+            action: "reading what it holds",
+            source,
+        }),
+    }
+}
+
+/// All of a file, and a MiB at each end of a device.
+fn to_zero(size_bytes: u64, is_device: bool) -> [std::ops::Range<u64>; 2] {
+    let whole: u64 = size_bytes & !(BLOCK_BYTES - 1);
+    let edge: u64 = (1_u64 << 20).min(whole);
+    if is_device {
+        [0..edge, whole - edge..whole]
+    } else {
+        [0..whole, whole..whole]
+    }
 }
 
 /// Refuses a size that is too small for so many regions.

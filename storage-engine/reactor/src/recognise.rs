@@ -2,22 +2,32 @@
 //!
 //! Offsets and magic numbers come from each format's own on-disk specification.
 
-use std::fs::File;
+mod places;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor};
 use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock};
 use nix::errno::Errno;
+use nix::sys::stat::{major, minor};
 use nix::unistd::{Whence, lseek};
 
 use crate::aligned::AlignedBuffer;
 
 /// How much of the start is looked at.
 const START_BYTES: usize = 1 << 20;
-/// A device is too large to be read whenever it is listed, so it is sampled: at so many even distances, and so much at each place.
-const SAMPLES: u64 = 16;
-const SAMPLE_BYTES: usize = 128 << 10;
+
+/// The device and the inode of a device node.
+type Node = (u64, u64);
+
+/// Where each device last showed data. Listings read there too, so a device that formatting has refused is not offered again, and
+/// is offered as soon as it is wiped.
+static FINDS: Mutex<BTreeMap<Node, Range<u64>>> = Mutex::new(BTreeMap::new());
 
 /// A signature at a fixed place.
 struct Signature {
@@ -94,8 +104,26 @@ pub(crate) fn search(file: &File, size_bytes: u64) -> io::Result<Option<String>>
     if file.metadata()?.is_file() {
         search_file(file, size_bytes)
     } else {
-        search_device(file, size_bytes)
+        search_device(file, size_bytes, places::few(size_bytes))
     }
+}
+
+/// The data on a device in which [`search`] finds nothing. It takes seconds, and suits a file that is open for direct I/O.
+pub(crate) fn search_thoroughly(device: &File, size_bytes: u64) -> io::Result<Option<String>> {
+    if is_unfinished(read_at(device, 0, START_BYTES, size_bytes)?.as_slice()) {
+        return Ok(None);
+    }
+    let is_rotational: bool = is_rotational(device.metadata()?.rdev());
+    search_device(device, size_bytes, places::many(size_bytes, is_rotational))
+}
+
+/// True unless the kernel denies it. A partition has the queue of its disk.
+fn is_rotational(number: u64) -> bool {
+    let device: String = format!("/sys/dev/block/{}:{}", major(number), minor(number));
+    ["queue", "../queue"]
+        .iter()
+        .find_map(|queue| fs::read_to_string(format!("{device}/{queue}/rotational")).ok())
+        .is_none_or(|answer| answer.trim() != "0")
 }
 
 /// Reads all but the holes.
@@ -113,16 +141,25 @@ fn search_file(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
     }
 }
 
-/// Partitions and the spare superblocks of ext4 and btrfs begin at powers of two, and XFS's at even fractions.
-fn search_device(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
-    let powers = (START_BYTES.ilog2()..u64::BITS).map(|power| 1_u64 << power);
-    let fractions = (1..=SAMPLES).map(|part| size_bytes / SAMPLES * part);
-    for place in powers.take_while(|place| *place < size_bytes).chain(fractions) {
-        let offset: u64 = place.saturating_sub(SAMPLE_BYTES as u64 / 2);
-        if let Some(found) = unknown(read_at(file, offset, SAMPLE_BYTES, size_bytes)?.as_slice(), offset) {
-            return Ok(Some(found));
+fn finds() -> MutexGuard<'static, BTreeMap<Node, Range<u64>>> {
+    FINDS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads the place of the last find, and then `ranges`.
+fn search_device(file: &File, size_bytes: u64, ranges: Vec<Range<u64>>) -> io::Result<Option<String>> {
+    let metadata: Metadata = file.metadata()?;
+    let node: Node = (metadata.dev(), metadata.ino());
+    let last: Option<Range<u64>> = finds().get(&node).cloned();
+    for range in last.into_iter().chain(ranges) {
+        for offset in range.clone().step_by(START_BYTES) {
+            let length: usize = usize::try_from(range.end - offset).map_or(START_BYTES, |rest| rest.min(START_BYTES));
+            if let Some(found) = unknown(read_at(file, offset, length, size_bytes)?.as_slice(), offset) {
+                finds().insert(node, offset..offset + length as u64);
+                return Ok(Some(found));
+            }
         }
     }
+    finds().remove(&node);
     Ok(None)
 }
 
@@ -343,7 +380,25 @@ mod tests {
                     .unwrap()
                     .contains(&format!("offset {offset})"))
             );
-            assert_eq!(search_device(&file, SIZE).unwrap().is_some(), is_sampled, "{offset}");
+            let sampled = search_device(&file, SIZE, places::few(SIZE)).unwrap();
+            assert_eq!(sampled.is_some(), is_sampled, "{offset}");
         }
+    }
+
+    #[test]
+    fn what_formatting_finds_is_listed_until_it_is_wiped() {
+        const SIZE: u64 = 100 << 20;
+        const OFFSET: u64 = 81_111_111;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(SIZE).unwrap();
+        let listed = || search_device(&file, SIZE, places::few(SIZE)).unwrap();
+        assert_eq!(listed(), None);
+        file.write_all_at(b"x", OFFSET).unwrap();
+        assert_eq!(listed(), None);
+        let found = search_thoroughly(&file, SIZE).unwrap();
+        assert!(found.as_ref().unwrap().contains("offset 81111111"));
+        assert_eq!(listed(), found);
+        file.write_all_at(&[0], OFFSET).unwrap();
+        assert_eq!(listed(), None);
     }
 }
