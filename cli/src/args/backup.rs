@@ -297,8 +297,8 @@ pub struct RestoreArgs {
     /// The name of the new volume
     #[arg(required_unless_present = "claims")]
     pub new: Option<String>,
-    /// Restore the newest backup that a schedule or a sleep has made of each PVC in a namespace, and print the PVCs and
-    /// their PersistentVolumes for `kubectl apply`
+    /// Restore the newest backup of each PVC in a namespace that a schedule or a sleep has ever backed up, and print
+    /// the PVCs and their PersistentVolumes for `kubectl apply`
     #[arg(long, requires_all = ["from", "namespace"], conflicts_with = "path")]
     pub claims: bool,
     /// With --claims: the target
@@ -310,6 +310,9 @@ pub struct RestoreArgs {
     /// With --claims: restore the backups with this name instead of the newest
     #[arg(long, conflicts_with = "path")]
     pub name: Option<String>,
+    /// With --claims: skip manual backups, and restore only those of schedules and of sleeping volumes
+    #[arg(long, conflicts_with = "path")]
+    pub scheduled: bool,
     /// With --claims: where a PVC has had several volumes, restore this one; can be repeated
     #[arg(long = "volume", value_name = "VOLUME", conflicts_with = "path")]
     pub volumes: Vec<String>,

@@ -128,21 +128,40 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
 }
 
 #[test]
-fn a_newer_backup_that_does_not_describe_its_claim_is_named() -> Result<()> {
+fn a_newer_manual_backup_is_restored_unless_it_splits_a_group() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         json(cluster, "target add nas dir nas --recovery-key-file key")?;
-        cluster.create_volume("data", MIB)?;
-        back_up_claim(cluster, "data", "monday")?;
-        label::set(cluster, "data", "cairn.storage/objects", "")?;
-        json(cluster, "create data --to nas --name tuesday")?;
-        let said: String = backup(cluster, "restore --claims --from nas --namespace shop")
-            .ok()?
-            .stderr;
-        ensure!(
-            said.contains("data@monday") && said.contains("has the newer backup data@tuesday"),
-            "{said}"
-        );
-        Ok(())
+        let volumes: [&str; 3] = ["data", "log", "files"];
+        for volume in volumes {
+            cluster.create_volume(volume, MIB)?;
+            claim(cluster, volume, volume)?;
+        }
+        let create = |words: &str| json(cluster, &format!("create {words} --to nas"));
+        create("data log --name monday")?;
+        create("files --name monday")?;
+        for volume in volumes {
+            label::set(cluster, volume, "cairn.storage/objects", "")?;
+        }
+        let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        let restores = |flags: &str, backups: &[&str]| -> Result<()> {
+            let said: String = claims(flags).ok()?.stderr;
+            ensure!(backups.iter().all(|id| said.contains(&format!(": {id} of"))), "{said}");
+            Ok(())
+        };
+        create("files --name tuesday")?;
+        restores("", &["data@monday", "log@monday", "files@tuesday"])?;
+        restores(" --name tuesday", &["files@tuesday"])?;
+
+        create("data --name wednesday")?;
+        refused(claims(""), 4, &["data@wednesday", "log@monday", "--scheduled"])?;
+        create("log --name wednesday")?;
+        refused(claims(""), 4, &["data@wednesday", "log@wednesday", "--scheduled"])?;
+        restores(" --scheduled", &["data@monday", "log@monday", "files@monday"])?;
+
+        create("data log --name thursday")?;
+        label::set(cluster, "files", "cairn.storage/claim", "bank/files")?;
+        create("files --name thursday")?;
+        restores("", &["data@thursday", "log@thursday", "files@tuesday"])
     })
 }
 

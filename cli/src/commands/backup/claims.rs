@@ -1,8 +1,12 @@
 //! `cairn backup restore --claims`: restores a namespace's volumes, with the manifests of their PVCs and PersistentVolumes.
+//!
+//! Each PVC gets its volume's newest backup. Only a schedule's or a sleep's backup describes the PVC and names its group, so a manual
+//! one takes both from such a backup of the same volume. A group is restored from one instant, or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::Volume;
+use cairn_api::labels::CLAIM;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::{is_whole, origin_of};
 use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
@@ -25,17 +29,48 @@ struct Found {
     /// What it lacks, as a sentence.
     lack: Option<String>,
     labels: BTreeMap<String, String>,
-    /// The volumes of its group backup.
+    /// The volumes of its PVC's group.
     together: BTreeSet<String>,
+    /// For a manual backup: the volumes that were backed up with it, which need not be that group.
+    manual: Option<BTreeSet<String>>,
     /// A newer backup of the volume, whose manifest is corrupt.
     corrupt: Option<BackupId>,
-    /// A newer backup of the volume, which does not describe its PVC.
-    manual: Option<BackupId>,
     /// The claim and its PersistentVolume.
     objects: [Value; 2],
 }
 
 impl Found {
+    fn new(id: &BackupId, manifest: &Manifest, objects: [Value; 2]) -> Self {
+        Self {
+            id: id.clone(),
+            origin: Origin::of(&manifest.subject),
+            data_bytes: manifest.data_bytes(),
+            lack: manifest.lack(id),
+            labels: manifest.subject.labels.clone(),
+            together: manifest.subject.together.iter().cloned().collect(),
+            manual: None,
+            corrupt: None,
+            objects,
+        }
+    }
+
+    /// The same PVC with the content of a manual backup. `None` if another PVC had the volume then, perhaps another tenant's.
+    fn with_manual(&self, id: &BackupId, manifest: &Manifest) -> Option<Self> {
+        let own: String = format!("{}/{}", namespace_of(&self.objects), self.claim());
+        if manifest.subject.labels.get(CLAIM).is_some_and(|claim| *claim != own) {
+            return None;
+        }
+        let [mut claim, mut volume]: [Value; 2] = self.objects.clone();
+        if id.size_bytes != self.id.size_bytes {
+            let size: Value = json!(format!("{}Ki", id.size_bytes / 1024));
+            claim["spec"]["resources"]["requests"]["storage"] = size.clone();
+            volume["spec"]["capacity"]["storage"] = size;
+        }
+        let mut found: Self = Self::new(id, manifest, [claim, volume]);
+        found.manual = Some(std::mem::replace(&mut found.together, self.together.clone()));
+        Some(found)
+    }
+
     fn claim(&self) -> &str {
         claim_of(&self.objects)
     }
@@ -56,6 +91,10 @@ fn claim_of(objects: &[Value; 2]) -> &str {
     objects[0]["metadata"]["name"].as_str().unwrap_or_default()
 }
 
+fn namespace_of(objects: &[Value; 2]) -> &str {
+    objects[0]["metadata"]["namespace"].as_str().unwrap_or_default()
+}
+
 pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
     let [target, namespace] = [&args.from, &args.namespace].map(|name| name.as_deref().unwrap_or_default());
     let (repository, cluster): (Repository, Cluster) = (job.open(target)?, job.cluster()?);
@@ -63,11 +102,12 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         name: args.name.clone(),
         ..args.choice.filter()
     };
-    let found: Vec<Found> = newest(&repository, namespace, &filter, &args.without).map_err(to_cli_error)?;
+    let found: Vec<Found> = newest(&repository, namespace, &filter, args).map_err(to_cli_error)?;
     check_without(&repository, &args.without, &found)?;
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
+    claims.iter().try_for_each(|found| check_manual(found, &claims))?;
     claims.iter().try_for_each(|found| check_instant(found, &claims))?;
     if claims.is_empty() {
         return Err(CliError::new(
@@ -89,11 +129,6 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
         let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
-        if let Some(manual) = &found.manual {
-            remark(&format!(
-                "warning: PVC {name} has the newer backup {manual}, which no schedule made: restore that one separately if you want it"
-            ));
-        }
         let Found {
             id,
             labels,
@@ -163,7 +198,7 @@ fn warn_of_other_claims(repository: &Repository, args: &RestoreArgs, chosen: &[F
         let Some(objects) = objects else { continue };
         seen.insert(&id.volume);
         let claim: &str = claim_of(&objects);
-        if objects[0]["metadata"]["namespace"].as_str() == args.namespace.as_deref()
+        if Some(namespace_of(&objects)) == args.namespace.as_deref()
             && chosen.iter().all(|found| found.claim() != claim)
         {
             remark(&format!(
@@ -250,6 +285,33 @@ fn check_newest(found: &Found) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Refuses a manual backup that was not made together with the rest of its PVC's group. Equal names do not prove that.
+fn check_manual(found: &Found, all: &[Found]) -> Result<(), CliError> {
+    let Some(with_it) = &found.manual else { return Ok(()) };
+    let is_apart = |other: &&Found| {
+        (found.together.contains(&other.id.volume) || other.together.contains(&found.id.volume))
+            && other.id != found.id
+            && !(with_it.contains(&other.id.volume) && other.id.name == found.id.name)
+    };
+    let Some(other) = all.iter().find(is_apart) else {
+        return Ok(());
+    };
+    Err(CliError::new(
+        Kind::Conflict,
+        format!(
+            "PVCs {} and {} are a group, but the manual backup {} and {} are of different instants, so nothing is restored",
+            found.claim(),
+            other.claim(),
+            found.id,
+            other.id
+        ),
+        format!(
+            "pass --scheduled to skip manual backups, choose an instant with --name or --before, or leave a volume out with --without {}",
+            other.id.volume
+        ),
+    ))
+}
+
 /// Refuses a backup whose group would be restored from two instants.
 fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
     let is_apart = |other: &&Found| found.together.contains(&other.id.volume) && other.id.name != found.id.name;
@@ -330,8 +392,46 @@ fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Re
     Ok(())
 }
 
-/// For each volume of the namespace, but those `without`. A backup of one instant counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[String]) -> Result<Vec<Found>, Error> {
+/// The newest backup that describes a volume's PVC, whatever its name and time. `own` selects the volume.
+fn description(repository: &Repository, volume: &str, own: &Filter) -> Result<Option<Found>, Error> {
+    let any = Filter {
+        name: None,
+        before_unix_s: None,
+        ..own.clone()
+    };
+    for Candidate { id, .. } in repository.matches(Some(volume), &any)?.candidates.iter().rev() {
+        let manifest: Manifest = match repository.manifest(id) {
+            Err(Error::Damaged { .. }) => continue,
+            read => read?,
+        };
+        if let Some(objects) = cairn_backup::claims::stored(&manifest) {
+            return Ok(Some(Found::new(id, &manifest, objects)));
+        }
+    }
+    Ok(None)
+}
+
+/// The newest of a volume's `manual` backups that is of its PVC, or else the `described` one. If the filter has excluded all
+/// descriptions, one is looked for outside of it.
+fn prefer_manual(
+    repository: &Repository,
+    own: &Filter,
+    manual: &[(&BackupId, Manifest)],
+    described: Option<Found>,
+) -> Result<Option<Found>, Error> {
+    let first = |found: &Found| manual.iter().find_map(|(id, manifest)| found.with_manual(id, manifest));
+    match (described, manual.first()) {
+        (Some(described), _) => Ok(first(&described).or(Some(described))),
+        (None, Some((id, _))) if own.name.is_some() || own.before_unix_s.is_some() => {
+            Ok(description(repository, &id.volume, own)?.as_ref().and_then(first))
+        }
+        (None, _) => Ok(None),
+    }
+}
+
+/// For each volume of the namespace, but those `without`. A group's backup counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &RestoreArgs) -> Result<Vec<Found>, Error> {
+    let without: &[String] = &args.without;
     let mut all: Matches = repository.matches(None, filter)?;
     all.candidates.retain(|one| !without.contains(&one.id.volume));
     all.missing.retain(|id, _| !without.contains(&id.volume));
@@ -350,7 +450,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
     let mut found: Vec<Found> = Vec::new();
     let mut partial: Vec<(String, &BackupId, String)> = Vec::new();
     for ((_, (cluster, volume_id)), backups) in volumes {
-        let mut manual: Option<BackupId> = None;
+        let (mut manual, mut described): (Vec<(&BackupId, Manifest)>, Option<Found>) = Default::default();
         for id in backups.into_iter().rev() {
             let manifest: Manifest = match repository.manifest(id) {
                 Err(Error::Damaged { .. }) => {
@@ -360,41 +460,37 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[
                 read => read?,
             };
             readable.insert(&id.volume);
-            let subject = &manifest.subject;
             let Some(objects) = cairn_backup::claims::stored(&manifest) else {
-                manual.get_or_insert_with(|| id.clone());
+                manual.extend((!args.scheduled).then_some((id, manifest)));
                 continue;
             };
-            if objects[0]["metadata"]["namespace"] != namespace {
-                break;
-            }
             let lacks_it =
                 |volume: &&String| !without.contains(volume) && !names.contains(&[cluster, volume, &id.name]);
-            if let Some(absent) = subject.together.iter().find(lacks_it) {
-                partial.push((claim_of(&objects).to_owned(), id, absent.clone()));
-                continue;
+            match manifest.subject.together.iter().find(lacks_it) {
+                Some(absent) if namespace_of(&objects) == namespace => {
+                    partial.push((claim_of(&objects).to_owned(), id, absent.clone()));
+                }
+                _ => {
+                    described = Some(Found::new(id, &manifest, objects));
+                    break;
+                }
             }
-            // A name may mean more than this one, and a newer backup may be missing.
-            let own = Filter {
-                cluster: Some(cluster.to_owned()),
-                volume_id: Some(volume_id),
-                ..filter.clone()
-            };
-            repository.choose_among(&all, &id.volume, &own)?;
-            let is_newer = |other: &&&BackupId| other.volume == id.volume && other.created_unix_s >= id.created_unix_s;
-            found.push(Found {
-                id: id.clone(),
-                origin: Origin::of(subject),
-                data_bytes: manifest.data_bytes(),
-                lack: manifest.lack(id),
-                labels: subject.labels.clone(),
-                together: subject.together.iter().cloned().collect(),
-                corrupt: corrupt.iter().find(is_newer).map(|id| (*id).clone()),
-                manual,
-                objects,
-            });
-            break;
         }
+        let own = Filter {
+            cluster: Some(cluster.to_owned()),
+            volume_id: Some(volume_id),
+            ..filter.clone()
+        };
+        let chosen: Option<Found> = prefer_manual(repository, &own, &manual, described)?;
+        let Some(mut chosen) = chosen.filter(|chosen| namespace_of(&chosen.objects) == namespace) else {
+            continue;
+        };
+        let id: &BackupId = &chosen.id;
+        // A name may mean more than this one, and a newer backup may be missing.
+        repository.choose_among(&all, &id.volume, &own)?;
+        let is_newer = |other: &&&BackupId| other.volume == id.volume && other.created_unix_s >= id.created_unix_s;
+        chosen.corrupt = corrupt.iter().find(is_newer).map(|id| (*id).clone());
+        found.push(chosen);
     }
     check_corrupt(&corrupt, &readable)?;
     check_partial(&partial, &found).map(|()| found)
