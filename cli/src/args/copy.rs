@@ -27,6 +27,12 @@ pub struct CopyArgs {
     /// Print as JSON whether the source is on an encrypting device, and copy nothing.
     #[arg(hide = true, long, requires = "source", conflicts_with = "sector_sizes")]
     pub is_encrypted: bool,
+    /// Print as JSON whether this process can see `trusted.*` attributes, and copy nothing.
+    #[arg(hide = true, long, requires = "source", conflicts_with_all = ["sector_sizes", "is_encrypted"])]
+    pub sees_trusted_attributes: bool,
+    /// Drop inode flags instead of refusing them.
+    #[arg(hide = true, long, requires = "source")]
+    pub ignore_inode_flags: bool,
     /// Drop `system.*` attributes instead of refusing them.
     #[arg(hide = true, long, requires = "source")]
     pub ignore_system_attributes: bool,

@@ -29,6 +29,12 @@ pub struct MigrateArgs {
     /// Drop NFSv4 ACLs and other system.* attributes, which no Cairn volume can store
     #[arg(long)]
     pub ignore_system_attributes: bool,
+    /// Drop any trusted.* attributes, so that the pod that copies needs no CAP_SYS_ADMIN
+    #[arg(long)]
+    pub ignore_trusted_attributes: bool,
+    /// Drop inode flags, such as immutable and append-only, which are not copied
+    #[arg(long)]
+    pub ignore_inode_flags: bool,
     /// Do not ask before stopping the pod of a ReadWriteOncePod PVC, whose files cannot be checked while it runs
     #[arg(long)]
     pub yes: bool,

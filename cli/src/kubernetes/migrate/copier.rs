@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::protocol::{Pass, Report};
 use super::sectors::{self, Sizes};
 use super::session::Session;
-use super::{encryption, plan};
+use super::{encryption, plan, trusted};
+use crate::args::MigrateArgs;
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, items, name, obstacle, text};
 use crate::progress::ByteBar;
@@ -78,6 +79,34 @@ fn pull_secrets(given: &[String], holders: &[&Value]) -> Value {
     names.into_iter().map(|name| json!({"name": name})).collect()
 }
 
+/// Refuses a namespace in which the pod could not see `trusted.*` attributes. Changes nothing.
+pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value]) -> Result<(), CliError> {
+    if !trusted::are_kept(claim, &session.args) {
+        return Ok(());
+    }
+    let driver: Value = session.kubectl.pods_of("csi-node")?.swap_remove(0);
+    // An interrupted attempt may have left its pod, and its fence around the old PVC.
+    let mut pod: Value = without_source(pod(claim, &driver, users));
+    pod["metadata"]["name"] = json!(format!("{}-test", plan::temporary_name(claim)));
+    trusted::check(&pod, |pod| {
+        let admitted: String = session
+            .kubectl
+            .send(&["create", "--dry-run=server", "--output=json"], pod)?;
+        serde_json::from_str(&admitted)
+            .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), ""))
+    })
+}
+
+/// The flags of `cairn copy` that accept a loss.
+fn accepted_losses(args: &MigrateArgs) -> impl Iterator<Item = &'static str> {
+    [
+        args.ignore_system_attributes.then_some("--ignore-system-attributes"),
+        args.ignore_inode_flags.then_some("--ignore-inode-flags"),
+    ]
+    .into_iter()
+    .flatten()
+}
+
 /// Creates the temporary claim and the pod, and waits until that runs.
 fn launch(
     session: &Session,
@@ -94,6 +123,10 @@ fn launch(
     holders.extend(users.iter().map(|pod| &pod["spec"]));
     let mut pod: Value = shape(pod(claim, &driver, users));
     pod["spec"]["imagePullSecrets"] = pull_secrets(&session.args.pull_secret, &holders);
+    let keeps_trusted: bool = trusted::are_kept(claim, &session.args);
+    if keeps_trusted {
+        pod = trusted::with_capability(pod);
+    }
     kubectl.send(&["apply"], &plan::temporary(claim, class, &session.args))?;
     kubectl.send(&["create"], &pod)?;
     session.until(&format!("pod {} runs", name(&pod)), || {
@@ -103,7 +136,11 @@ fn launch(
         } else {
             Err(CliError::failed(obstacle(&pod), ""))
         }
-    })
+    })?;
+    if keeps_trusted {
+        trusted::check_answer(ask(session, claim, trusted::QUESTION))?;
+    }
+    Ok(())
 }
 
 /// Asks about the volumes that the running pod has.
@@ -147,12 +184,7 @@ impl<'a> Copier<'a> {
                 "--",
             ])
             .args(COMMAND)
-            .args(
-                session
-                    .args
-                    .ignore_system_attributes
-                    .then_some("--ignore-system-attributes"),
-            )
+            .args(accepted_losses(&session.args))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
@@ -180,7 +212,7 @@ impl<'a> Copier<'a> {
                     return Err(CliError::failed(why, "if the new volume is full, give a larger --size"));
                 }
                 Report::Unsupported(why) => {
-                    let remedy: &str = "remove it, or use a ReadWriteOnce PVC, with XFS for large attributes: a ReadWriteMany volume stores none; --ignore-system-attributes drops those named system.*";
+                    let remedy: &str = "remove it, or use a ReadWriteOnce PVC, with XFS for large attributes: a ReadWriteMany volume stores none; or accept the loss with --ignore-system-attributes, --ignore-trusted-attributes or --ignore-inode-flags";
                     return Err(CliError::failed(why, remedy));
                 }
                 Report::Done(bytes) => {

@@ -21,6 +21,7 @@ mod protocol;
 mod sectors;
 mod session;
 mod switch;
+mod trusted;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -117,7 +118,8 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     }
     plan::check(&claim, &class, &users)?;
     encryption::check(session, &claim, &class)?;
-    for warning in plan::warnings(&claim) {
+    copier::check_admission(session, &claim, &users)?;
+    if let Some(warning) = plan::manifest_warning(&claim) {
         session.say(&warning);
     }
     confirm_blind_eviction(session, &claim, &users)?;

@@ -95,16 +95,8 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
     users.iter().try_for_each(|pod| owner(pod).map(drop))
 }
 
-/// What the user should know before anything is copied.
-pub(super) fn warnings(claim: &Value) -> impl Iterator<Item = String> {
-    // Linux lists them only to a process with CAP_SYS_ADMIN.
-    let unseen: Option<String> = (!is_block(claim))
-        .then(|| "the copy pod is unprivileged, so it neither sees nor copies trusted.* attributes".to_owned());
-    unseen.into_iter().chain(manifest_warning(claim))
-}
-
 /// What to change in Git, if a deployment tool applies the claim.
-fn manifest_warning(claim: &Value) -> Option<String> {
+pub(super) fn manifest_warning(claim: &Value) -> Option<String> {
     let metadata: &Value = &claim["metadata"];
     claims::manifest_warning("storageClassName", |key| {
         !metadata["labels"][key].is_null() || !metadata["annotations"][key].is_null()
@@ -143,15 +135,6 @@ pub(super) fn successor(claim: &Value, temporary: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_plan_of_a_filesystem_names_what_the_copy_pod_cannot_see() {
-        let is_warned = |mode: &str| {
-            let claim: Value = json!({"spec": {"volumeMode": mode}});
-            warnings(&claim).any(|warning| warning.contains("trusted.*"))
-        };
-        assert_eq!(["Filesystem", "Block"].map(is_warned), [true, false]);
-    }
 
     #[test]
     fn what_would_be_lost_or_stuck_is_refused() {

@@ -14,6 +14,21 @@ use crate::cluster::Cluster;
 const TREACHEROUS: &str =
     "#!/bin/sh\ncase $* in *claimRef*) kill -9 $PPID; exit ;; esac\nexec \"${0%/*}/../kubectl\" \"$@\"\n";
 
+/// A namespace that admits no pod which can see `trusted.*` attributes needs the flag that drops them.
+fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
+    let label = |label: &str| kubectl(cluster, &["label", "namespace", "default", label]);
+    let line: &str = "kubectl cairn migrate data-mover-0 --dry-run";
+    label("pod-security.kubernetes.io/enforce=baseline")?;
+    patiently("the migration is refused", || {
+        let said: String = shell(cluster, line).run()?.text();
+        ensure!(said.contains("--ignore-trusted-attributes"), "{said}");
+        Ok(())
+    })?;
+    shell(cluster, &format!("{line} --ignore-trusted-attributes")).ok()?;
+    label("pod-security.kubernetes.io/enforce-")?;
+    patiently("the migration is admitted", || shell(cluster, line).ok()).map(drop)
+}
+
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let in_pod = |script: &str| {
         patiently(script, || {
@@ -26,6 +41,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let before: String = in_pod(&format!(
         "cd /data; head -c 3000000 /dev/urandom >table; chown 70:71 table; chmod 600 table; {look}"
     ))?;
+    refuses_blind_copy(cluster)?;
 
     let dir: PathBuf = cluster.commands().join("treacherous");
     fs::create_dir_all(&dir)?;

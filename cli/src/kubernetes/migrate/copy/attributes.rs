@@ -19,7 +19,7 @@ use rustix::fs::{XattrFlags, lgetxattr, llistxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::is_nfs;
+use super::{flags, is_nfs};
 
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 /// The NFSv4 ACLs, each with the bytes of flags before its entries (RFC 8881, sections 6.2.1 and 6.4.3.2).
@@ -36,6 +36,13 @@ const REFUSALS: [Errno; 7] = [
     Errno::PERM,
     Errno::ACCESS,
 ];
+
+/// The losses that the user has accepted.
+#[derive(Clone, Copy, Default)]
+pub(super) struct MayDrop {
+    pub(super) system_attributes: bool,
+    pub(super) inode_flags: bool,
+}
 
 struct Attribute {
     name: OsString,
@@ -72,14 +79,21 @@ fn has_only_mode_entries(mut entries: &[u8]) -> bool {
     entries.is_empty()
 }
 
+/// Whether this process can see `trusted.*` attributes. Linux checks the capability before it looks for the name, so nothing changes.
+pub(super) fn sees_trusted(target: &Path) -> bool {
+    removexattr(target, "trusted.cairn.absent") != Err(Errno::PERM)
+}
+
 /// Fails with [`ErrorKind::Unsupported`], and names the first file that would lose something. The source may be in use.
-pub(super) fn check(source: &Path, target: &Path, may_drop_system: bool) -> io::Result<()> {
+pub(super) fn check(source: &Path, target: &Path, may_drop: MayDrop) -> io::Result<()> {
+    // NFS has no inode flags, and opening each file would cost a round trip.
+    let checks_flags: bool = !may_drop.inode_flags && !is_nfs(source);
     let mut tried: HashSet<Vec<(OsString, usize)>> = HashSet::from([Vec::new()]);
     let mut buffer: Vec<u8> = vec![0; BYTES_MAX];
     let mut paths: Vec<PathBuf> = vec![source.to_owned()];
     while let Some(path) = paths.pop() {
         let file: &Path = path.strip_prefix(source).unwrap_or(&path);
-        let attributes: Vec<Attribute> = to_copy(file, read(&path, &mut buffer), may_drop_system)?;
+        let attributes: Vec<Attribute> = to_copy(file, read(&path, &mut buffer), may_drop.system_attributes)?;
         if tried.insert(
             attributes
                 .iter()
@@ -88,7 +102,11 @@ pub(super) fn check(source: &Path, target: &Path, may_drop_system: bool) -> io::
         ) {
             try_on(target, file, &attributes)?;
         }
-        if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        if checks_flags && (found.is_file() || found.is_dir()) {
+            flags::check(&path, file)?;
+        }
+        if found.is_dir() {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
             paths.extend(entries.map(|entry| entry.path()));
         }
@@ -96,11 +114,13 @@ pub(super) fn check(source: &Path, target: &Path, may_drop_system: bool) -> io::
     Ok(())
 }
 
-/// All but the SELinux label, which each pod gets anew. What cannot be read here has vanished, or fails the copy itself.
+/// All but the SELinux label, which each pod gets anew, and XFS's second names for ACLs. What cannot be read here has vanished, or fails
+/// the copy itself.
 fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     let length: usize = llistxattr(path, &mut *buffer).unwrap_or(0);
     let names = buffer[..length].split(|byte| *byte == 0);
-    let names = names.filter(|name| !name.is_empty() && *name != b"security.selinux");
+    let names =
+        names.filter(|name| !name.is_empty() && *name != b"security.selinux" && !name.starts_with(b"trusted.SGI_ACL_"));
     let names: Vec<OsString> = names.map(|name| OsString::from_vec(name.to_vec())).collect();
     let with_value = |name: OsString| {
         let length: usize = lgetxattr(path, &name, &mut *buffer).ok()?;

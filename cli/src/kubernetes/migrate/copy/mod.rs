@@ -2,6 +2,7 @@
 
 mod attributes;
 mod content;
+mod flags;
 mod rsync;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,8 @@ pub(crate) fn run(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), C
         json!([source, target].map(|path| sector_bytes(devices, path)))
     } else if args.is_encrypted {
         json!(folder(devices, source).is_some_and(|device| is_encrypted(&device)))
+    } else if args.sees_trusted_attributes {
+        json!(attributes::sees_trusted(target))
     } else {
         return serve(source, target, args);
     };
@@ -80,7 +83,8 @@ fn serve(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), CliError> 
         }
     };
     let mut tree = Tree::new(source, target);
-    tree.may_drop_system_attributes = args.ignore_system_attributes;
+    tree.may_drop.system_attributes = args.ignore_system_attributes;
+    tree.may_drop.inode_flags = args.ignore_inode_flags;
     for line in io::stdin().lines().map_while(Result::ok) {
         let pass: Pass = serde_json::from_str(&line).map_err(|error| {
             CliError::failed(

@@ -12,6 +12,8 @@ fn rsync(source: &Path, target: &Path) -> Command {
     command.args(["-aHAXXS", "--numeric-ids", "--delete-before", "--modify-window=-1"]);
     // The runtime labels a volume for each pod anew.
     command.args(["--filter=-x security.selinux", "--filter=-x system.*"]);
+    // XFS shows its ACLs a second time under these names. Deleting one from the target would delete the ACL.
+    command.arg("--filter=-x trusted.SGI_ACL_*");
     // The file server of a shared filesystem ignores the times of symbolic links.
     if is_nfs(target) {
         command.arg("--omit-link-times");

@@ -1,12 +1,13 @@
 //! Copies of directories and devices that change between the passes.
 
 use std::cell::Cell;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::fs::{XattrFlags, getxattr, setxattr};
+use rustix::fs::{IFlags, XattrFlags, getxattr, ioctl_getflags, ioctl_setflags, setxattr};
 
 use super::tree::{SETTLED_AFTER_S, Tree};
 use super::{Pass, device};
@@ -89,6 +90,33 @@ fn a_backup_that_rsync_has_made_keeps_its_attributes() {
     let mut copied: [u8; 64] = [0; 64];
     let length: usize = getxattr(target.join("f"), name, &mut copied[..]).unwrap();
     assert_eq!(&copied[..length], value);
+}
+
+#[test]
+fn root_copies_trusted_attributes_and_device_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    sh(dir.path(), "mkdir -p s/layer t; mknod s/whiteout c 0 0");
+    assert!(super::attributes::sees_trusted(&target));
+    let name: &str = "trusted.overlay.opaque";
+    setxattr(source.join("layer"), name, b"y", XattrFlags::empty()).unwrap();
+    Tree::new(&source, &target).pass(Pass::Last, &|_, _, _| {}).unwrap();
+    assert_eq!(getxattr(target.join("layer"), name, &mut [0_u8; 8][..]), Ok(1));
+    sh(&target, "test -c whiteout");
+}
+
+#[test]
+fn an_inode_flag_is_dropped_only_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    sh(dir.path(), "mkdir s t; echo 1 >s/f");
+    let file = File::open(source.join("f")).unwrap();
+    ioctl_setflags(&file, ioctl_getflags(&file).unwrap() | IFlags::NODUMP).unwrap();
+    let mut tree = Tree::new(&source, &target);
+    let refusal: String = tree.pass(Pass::Live, &|_, _, _| {}).unwrap_err().to_string();
+    assert!(refusal.contains("./f") && refusal.contains("no dump"), "{refusal}");
+    tree.may_drop.inode_flags = true;
+    tree.pass(Pass::Last, &|_, _, _| {}).unwrap();
 }
 
 #[test]

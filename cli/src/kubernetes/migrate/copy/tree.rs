@@ -14,6 +14,7 @@ use std::time::UNIX_EPOCH;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
+use super::attributes::MayDrop;
 use super::content::Pair;
 use super::{Pass, Progress, attributes, rsync};
 
@@ -44,7 +45,7 @@ pub(super) struct Tree<'a> {
     equal: HashSet<[Stamp; 2]>,
     /// While the source is in use: from which second on a change is too recent.
     unsettled_from: Option<i64>,
-    pub(super) may_drop_system_attributes: bool,
+    pub(super) may_drop: MayDrop,
 }
 
 impl<'a> Tree<'a> {
@@ -54,7 +55,7 @@ impl<'a> Tree<'a> {
             target,
             equal: HashSet::new(),
             unsettled_from: None,
-            may_drop_system_attributes: false,
+            may_drop: MayDrop::default(),
         }
     }
 
@@ -68,7 +69,7 @@ impl<'a> Tree<'a> {
             revalidate(self.source)?;
         }
         // Also in the last pass: rsync does not compare the attributes that it leaves out.
-        attributes::check(self.source, self.target, self.may_drop_system_attributes)?;
+        attributes::check(self.source, self.target, self.may_drop)?;
         flush(self.source)?;
         flush(self.target)?;
         self.each("updating", update, progress)?;
