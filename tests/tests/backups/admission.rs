@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, wait};
 use serde_json::Value;
 
@@ -86,6 +87,16 @@ fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
         noisy(cluster, "v", MIB)?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
         refused(cairn(cluster, "volume export v --iscsi"), 1, &["no engine listens"])?;
+        for export in [
+            "v,client=a,generation=1",
+            "v,shared=a,generation=1",
+            "v,priority=background",
+        ] {
+            ensure!(
+                Client::connect(&cluster.engines[0].nbd_unix(), export).is_err(),
+                "{export}"
+            );
+        }
         ensure!(cluster.volume("v")?["asleep"] == true);
 
         noisy(cluster, "w", MIB)?;

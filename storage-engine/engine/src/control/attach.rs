@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::peers::attachment::outdated;
 pub(super) use crate::peers::attachment::{hand, holder_words};
 use crate::peers::survey::{Survey, survey};
-use crate::peers::{lookup, route, volume_state};
+use crate::peers::{lookup, route, standing, volume_state};
 use crate::state::Engine;
 
 /// The name of the client in the name of an export.
@@ -42,12 +42,11 @@ pub(super) async fn attach(
         return Err(Status::invalid_argument(reason));
     }
     engine.clients.note(&request.client);
-    let catalogue = super::sleep::catalogue_for_use(engine, &request.name).await?;
+    let catalogue: Arc<Catalogue> = admit_and_wake(engine, request).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
     if before.is_none() && request.client != STANDBY {
         volume_state::admit(engine, &catalogue, &request.name, Operation::Attach).await?;
         super::sharing::require_unshared(engine, volume).await?;
-        super::mounts::check_server(engine, volume, request).await?;
     }
     let change = before.map_or_else(
         || AttachmentChange::take(client, request.force),
@@ -69,6 +68,16 @@ pub(super) async fn attach(
         epoch: epoch.get(),
         size_bytes: volume.size_bytes,
     })
+}
+
+/// Wakes the volume, unless the request is going to be refused. A sleeping volume has no attachment that could be resumed.
+async fn admit_and_wake(engine: &Arc<Engine>, request: &api::AttachVolumeRequest) -> Result<Arc<Catalogue>, Status> {
+    let known: Arc<Catalogue> = standing::catalogue_for(engine, &request.name).await?;
+    if request.instead_of != 0 {
+        return Ok(known);
+    }
+    super::mounts::check_server(engine, lookup::volume(&known, &request.name)?, request).await?;
+    super::sleep::awake(engine, &request.name, known).await
 }
 
 /// The later generation of `client` that has the volume, if one does.

@@ -221,7 +221,10 @@ impl Control for ControlService {
     async fn share_volume(&self, request: Request<api::AttachVolumeRequest>) -> Reply<api::Attachment> {
         access::check_client(&request, &request.get_ref().client)?;
         sharing::check(request.get_ref())?;
-        sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
+        // A sleeping volume has no shared attachment that could be resumed.
+        if request.get_ref().instead_of == 0 {
+            sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
+        }
         on_leader!(&self.engine, request, share_volume, |engine, request| sharing::share(
             &engine, request
         ))

@@ -360,7 +360,11 @@ pub(crate) async fn wake_for_use(
 
 /// A catalogue in which a volume of that name is awake, if there is one.
 pub(super) async fn catalogue_for_use(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
-    let known: Arc<Catalogue> = standing::catalogue_for(engine, name).await?;
+    awake(engine, name, standing::catalogue_for(engine, name).await?).await
+}
+
+/// The same, starting from a catalogue that is right about the name.
+pub(super) async fn awake(engine: &Arc<Engine>, name: &str, known: Arc<Catalogue>) -> Result<Arc<Catalogue>, Status> {
     match wake_for_use(engine, name, &known).await? {
         Some(_) => route::current_catalogue(engine).await,
         None => Ok(known),

@@ -272,15 +272,6 @@ impl<'a> Lookups<'a> {
         {
             return Err(Refusal::Unknown.into());
         }
-        if snapshot.is_none()
-            && self.is_entering
-            && sleep::wake_for_use(self.engine, name, &catalogue)
-                .await?
-                .is_some_and(|group| group != volume.group)
-        {
-            return Err(Miss::NoLeader("the volume is waking up".to_owned()));
-        }
-
         if self.engine.disk_for(volume).is_none() {
             return Err(Refusal::Refused("no disk of this engine serves now".to_owned()).into());
         }
@@ -289,6 +280,16 @@ impl<'a> Lookups<'a> {
             Opener::Client(named) | Opener::Sharer(named) => Some(named),
             _ => None,
         };
+        // Last, so that a refusal wakes nothing. A named client is admitted only by its attachment, which has woken the volume.
+        if snapshot.is_none()
+            && self.is_entering
+            && client.is_none()
+            && sleep::wake_for_use(self.engine, name, &catalogue)
+                .await?
+                .is_some_and(|group| group != volume.group)
+        {
+            return Err(Miss::NoLeader("the volume is waking up".to_owned()));
+        }
         let entrant: Entrant<'_> = Entrant {
             export,
             opener,
