@@ -62,7 +62,7 @@ pub const ENGINE_DEFAULT: &str = "127.0.0.1:7400";
 /// Cairn: replicated block volumes on the local disks of your nodes
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 already exists or conflict, 5 unavailable or timed
-/// out, 6 refused (see --force).
+/// out, 6 refused (see --force), 7 a command of `cairn copy` has failed after it had changed something.
 #[derive(Parser, Debug)]
 #[command(
     name = "cairn",

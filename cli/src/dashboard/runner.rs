@@ -74,7 +74,9 @@ impl Runner {
         match status.code() {
             Some(0) => Outcome::Done(text(&[stdout, stderr].concat())),
             None => Outcome::Unconfirmed(Complaint::new("the command was killed")),
-            _ if is(Kind::Unavailable) => Outcome::Unconfirmed(Complaint::of_command(&text(&stderr), own)),
+            _ if is(Kind::Unavailable) || is(Kind::Incomplete) => {
+                Outcome::Unconfirmed(Complaint::of_command(&text(&stderr), own))
+            }
             _ => Outcome::Refused(Complaint::of_command(&text(&stderr), own)),
         }
     }

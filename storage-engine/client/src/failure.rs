@@ -21,6 +21,8 @@ pub enum Kind {
     Precondition,
     /// It would destroy or disturb something, unless it is forced.
     Refused,
+    /// It was admitted and has changed something, and a later step has failed.
+    Incomplete,
 }
 
 impl Kind {
@@ -63,6 +65,7 @@ pub const fn exit_code(kind: Kind) -> u8 {
         Kind::Conflict => 4,
         Kind::Unavailable => 5,
         Kind::Refused => 6,
+        Kind::Incomplete => 7,
     }
 }
 

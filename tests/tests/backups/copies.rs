@@ -97,6 +97,7 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
             6,
             &["The copy is of", " old.", "--yes"],
         )?;
+        ensure!(west.cluster.volume("data").is_err(), "the refusal has applied a round");
         west.ok("promote s3/shop --force --yes")?;
         west.cluster.json(&["volume", "resize", "data", "--size", "16MiB"])?;
         let (common, last, before): (u64, u64, u64) = (west.last()?, west.load(300)?.stop(), stored_bytes(server));
@@ -164,7 +165,9 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         let complete: u64 = east.load(300)?.stop();
         east.round()?;
         let foreign: Vec<u8> = noisy(west.cluster, "wal", MIB)?;
-        refused(west.copy("run s3/shop --once"), 6, &["'wal'", "not part of the copy"])?;
+        let says: [&str; 3] = ["'wal'", "not part of the copy", "created 'data'"];
+        refused(west.copy("run s3/shop --once"), 7, &says)?;
+        refused(west.copy("run s3/shop --once"), 6, &says[..2])?;
         ensure!(read(west.cluster, "wal")? == foreign);
         west.cluster.json(&["volume", "delete", "wal", "--force", "--now"])?;
         west.round()?;
@@ -249,7 +252,12 @@ fn a_fenced_primary_is_exported_from_its_disk_with_the_writes_after_its_last_rou
         west.ok("promote s3/shop --force --yes")?;
         // This command fences a former primary, then fails at the bucket, and leaves its content alone.
         east.gate.rules().refuses_writes = true;
-        ensure!(east.ok("delete s3/shop --force").is_err());
+        let failed: Ran = east.copy("delete s3/shop --force").run()?;
+        ensure!(
+            matches!(failed.code, Some(5 | 7)) && failed.stderr.contains("fenced 'data'"),
+            "{}",
+            failed.text()
+        );
         ensure!(east.cluster.volume("data")?["attached_to"] == "standby.cairn.storage");
         let ran: Ran = export(&mut east, "data")?;
         ensure!(

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use cairn_api::units::ByteSize;
 use cairn_backup::replication::{
-    self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, Rollback, STANDBY_METRIC, Settings, Status,
+    self, CopyWorker, INTERVAL_METRIC, Journal, Phase, Placement, Rollback, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
 use cairn_client::reports::CopyRole;
@@ -43,21 +43,27 @@ fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliEr
 }
 
 pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> {
-    let worker: CopyWorker = match command {
-        CopyCommand::Create(args) => create(job, args)?,
-        CopyCommand::Set { settings, add, remove } => set(job, settings, add, remove)?,
+    let plain = |path: &CopyPath| open(job, path, Placement::default());
+    let status: Status = match command {
+        CopyCommand::Create(args) => carry_out(&plain(&args.path)?, |own| create(own, args))?,
+        CopyCommand::Set { settings, add, remove } => {
+            carry_out(&plain(&settings.path)?, |own| set(own, settings, add, remove))?
+        }
         CopyCommand::Run {
             worker,
             once,
             metrics_file,
-        } => replicate(open_placed(job, worker)?, *once, metrics_file.as_deref())?,
-        CopyCommand::Demote { path, force } => demote(open(job, path, Placement::default())?, *force)?,
-        CopyCommand::Promote { worker, force, yes } => promote(open_placed(job, worker)?, *force, *yes)?,
+        } => carry_out(&open_placed(job, worker)?, |own| {
+            replicate(own, *once, metrics_file.as_deref())
+        })?,
+        CopyCommand::Demote { path, force } => carry_out(&plain(path)?, |own| demote(own, *force))?,
+        CopyCommand::Promote { worker, force, yes } => {
+            carry_out(&open_placed(job, worker)?, |own| promote(own, *force, *yes))?
+        }
         CopyCommand::Status { path } => return status(job, path),
         CopyCommand::Delete { path, force } => return delete(job, path, *force),
         CopyCommand::Release { volumes, yes } => return release(job, volumes, *yes),
     };
-    let status: Status = worker.report().map_err(to_cli_error)?;
     let lacks: Vec<String> = (status.lost_bytes.iter())
         .map(|(volume, bytes)| {
             format!(
@@ -79,6 +85,24 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
     Ok(())
 }
 
+/// Does a command's work, and returns the copy's state afterwards.
+fn carry_out(worker: &CopyWorker, work: impl FnOnce(&CopyWorker) -> Result<(), CliError>) -> Result<Status, CliError> {
+    work(worker)
+        .and_then(|()| worker.report().map_err(to_cli_error))
+        .map_err(|error| after_changes(error, &worker.changes()))
+}
+
+/// A failure is no refusal once the command has changed something. An outage keeps its exit code, which promises nothing either.
+fn after_changes(mut error: CliError, changes: &[String]) -> CliError {
+    if !changes.is_empty() {
+        error.what = format!("{}. The command has already {}", error.what, changes.join(", "));
+        if error.kind != Kind::Unavailable {
+            error.kind = Kind::Incomplete;
+        }
+    }
+    error
+}
+
 fn warn_of_losses<'a>(cluster: &Cluster, volumes: impl IntoIterator<Item = &'a String>) {
     for (volume, bytes) in cluster.lost_bytes(volumes) {
         remark(&format!(
@@ -96,15 +120,14 @@ fn settings(args: &CopySettingsArgs, volumes: BTreeSet<String>, interval_s: u64,
     }
 }
 
-fn create(job: &Job<'_>, args: &CopySettingsArgs) -> Result<CopyWorker, CliError> {
-    let worker: CopyWorker = open(job, &args.path, Placement::default())?;
+fn create(worker: &CopyWorker, args: &CopySettingsArgs) -> Result<(), CliError> {
     let first: Settings = settings(args, args.volumes.iter().cloned().collect(), 60, 0);
     worker.replicator().create(&first).map_err(to_cli_error)?;
     remark(&format!(
         "Keep `cairn copy run {}/{}` running in both clusters.",
         args.path.target, args.path.name
     ));
-    Ok(worker)
+    Ok(())
 }
 
 /// The volumes of a copy after a change. A list of `all` of them ends no volume's replication by leaving it out.
@@ -141,8 +164,7 @@ fn members(
     ))
 }
 
-fn set(job: &Job<'_>, args: &CopySettingsArgs, add: &[String], remove: &[String]) -> Result<CopyWorker, CliError> {
-    let worker: CopyWorker = open(job, &args.path, Placement::default())?;
+fn set(worker: &CopyWorker, args: &CopySettingsArgs, add: &[String], remove: &[String]) -> Result<(), CliError> {
     let before: Settings = worker.replicator().journal.role().map_err(to_cli_error)?.settings;
     let volumes: BTreeSet<String> = members(&before.volumes, &args.volumes, add, remove)?;
     worker
@@ -154,10 +176,10 @@ fn set(job: &Job<'_>, args: &CopySettingsArgs, add: &[String], remove: &[String]
     for volume in remove.iter().filter(|volume| !before.volumes.contains(*volume)) {
         remark(&format!("Volume {volume} is not in this copy."));
     }
-    Ok(worker)
+    Ok(())
 }
 
-fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<CopyWorker, CliError> {
+fn replicate(worker: &CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<(), CliError> {
     let publish = |status: Result<Status, Error>| metrics_file.map_or(Ok(()), |path| write_metrics(path, &status?));
     if once {
         let stepped: Result<(), Error> = worker.turn().and_then(|_turn| worker.step_with_repairs());
@@ -179,7 +201,7 @@ fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Res
             },
         );
     }
-    Ok(worker)
+    Ok(())
 }
 
 fn write_metrics(path: &Path, status: &Status) -> Result<(), Error> {
@@ -219,7 +241,7 @@ fn reach(worker: &CopyWorker, roles: &[CopyRole]) -> Result<(), CliError> {
     Ok(())
 }
 
-fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
+fn demote(worker: &CopyWorker, force: bool) -> Result<(), CliError> {
     let _turn: File = worker.turn().map_err(to_cli_error)?;
     worker.repair();
     worker.demote(force).map_err(|error| match error {
@@ -228,7 +250,7 @@ fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
         }
         error => to_cli_error(error),
     })?;
-    reach(&worker, &[CopyRole::Demoted, CopyRole::Standby]).map(|()| worker)
+    reach(worker, &[CopyRole::Demoted, CopyRole::Standby])
 }
 
 fn confirm(warning: &str, yes: bool) -> Result<(), CliError> {
@@ -238,13 +260,10 @@ fn confirm(warning: &str, yes: bool) -> Result<(), CliError> {
         .ok_or_else(|| CliError::new(Kind::Refused, "it is not confirmed", "add --yes"))
 }
 
-fn warning(promotion: &Promotion) -> String {
-    let unix_s: u64 = promotion.round.unix_s;
+fn warning(unix_s: u64, obstacle: Option<&Error>) -> String {
     format!(
         "{}The copy is of {}, {} old. Later writes, in either cluster, are kept only in diverged- snapshots there. Make sure that the primary's clients have stopped.",
-        promotion
-            .obstacle
-            .as_ref()
+        obstacle
             .map(|why| format!("A newer round cannot be used: {why}. "))
             .unwrap_or_default(),
         time_text(unix_s),
@@ -252,19 +271,37 @@ fn warning(promotion: &Promotion) -> String {
     )
 }
 
-fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, CliError> {
+/// Asks about a forced promotion before the newest round is applied, so that declining changes nothing. Returns that round's time.
+fn confirm_ahead(worker: &CopyWorker) -> Result<Option<u64>, CliError> {
+    // The promotion meets the same errors, and asks later if it gets past them.
+    let unix_s: Option<u64> = (worker.status().ok())
+        .filter(|status| status.role == CopyRole::Standby && status.phase != Phase::Demoted)
+        .and_then(|status| status.sent_unix_s);
+    if let Some(unix_s) = unix_s {
+        confirm(&warning(unix_s, None), false)?;
+    }
+    Ok(unix_s)
+}
+
+fn promote(worker: &CopyWorker, force: bool, yes: bool) -> Result<(), CliError> {
     let _turn: File = worker.turn().map_err(to_cli_error)?;
+    let confirmed_unix_s: Option<u64> = if force && !yes { confirm_ahead(worker)? } else { None };
     if let Some(promotion) = worker.prepare_promotion(force).map_err(to_cli_error)? {
-        for what in worker.differences(&promotion.round).map_err(to_cli_error)? {
+        let differences: Vec<String> = worker.differences(&promotion.round).map_err(to_cli_error)?;
+        for what in &differences {
             remark(&format!("warning: {what}"));
         }
-        if !promotion.is_lossless() {
+        let is_confirmed: bool = confirmed_unix_s.is_some_and(|unix_s| unix_s <= promotion.round.unix_s)
+            && promotion.obstacle.is_none()
+            && promotion.missing().is_empty()
+            && differences.is_empty();
+        if !promotion.is_lossless() && !is_confirmed {
             for volume in promotion.missing() {
                 remark(&format!(
                     "Volume {volume} has no round yet, and is left behind entirely."
                 ));
             }
-            confirm(&warning(&promotion), yes)?;
+            confirm(&warning(promotion.round.unix_s, promotion.obstacle.as_ref()), yes)?;
         }
         worker.replicator().promote(promotion).map_err(to_cli_error)?;
     }
@@ -274,9 +311,9 @@ fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, Cli
             span(seconds)
         ));
     }
-    reach(&worker, &[CopyRole::Primary])?;
+    reach(worker, &[CopyRole::Primary])?;
     worker.repair();
-    Ok(worker)
+    Ok(())
 }
 
 fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
@@ -308,7 +345,8 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
 fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
     let worker: CopyWorker = open(job, path, Placement::default())?;
     let _turn: File = worker.turn().map_err(to_cli_error)?;
-    let released: Vec<String> = Vec::from_iter(worker.delete(force).map_err(to_cli_error)?);
+    let explain = |error: Error| after_changes(to_cli_error(error), &worker.changes());
+    let released: Vec<String> = Vec::from_iter(worker.delete(force).map_err(explain)?);
     remark(&format!(
         "Release or delete the standby's volumes. `cairn backup collect {}` frees the space of the rounds.",
         path.target
@@ -334,7 +372,8 @@ fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError>
         "These volumes will no longer be copied, and both clusters may then write to theirs.",
         yes,
     )?;
-    let reset_to_unix_s: Option<u64> = replication::release(&cluster, &names).map_err(to_cli_error)?;
+    let reset_to_unix_s: Option<u64> = replication::release(&cluster, &names)
+        .map_err(|error| after_changes(to_cli_error(error), &["begun the release".to_owned()]))?;
     for volume in volumes {
         for snapshot in replication::diverged(&cluster, volume).unwrap_or_default() {
             remark(&format!(

@@ -3,7 +3,7 @@
 //! Roles are never deleted, so a conditional creation decides each epoch once, and the current role is found without trusting a listing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -25,6 +25,7 @@ pub struct Journal {
     pub name: String,
     /// An epoch that is known to exist.
     epoch: AtomicU64,
+    has_advanced: AtomicBool,
 }
 
 impl Journal {
@@ -35,7 +36,13 @@ impl Journal {
             repository,
             name: name.to_owned(),
             epoch: AtomicU64::new(0),
+            has_advanced: AtomicBool::new(false),
         })
+    }
+
+    /// Whether a role was written through this journal.
+    pub fn has_advanced(&self) -> bool {
+        self.has_advanced.load(Ordering::Relaxed)
     }
 
     /// The names of all copies, also of deleted ones.
@@ -150,7 +157,9 @@ impl Journal {
                 },
             );
         }
-        self.create(&self.key("roles", role.epoch), &role)
+        self.create(&self.key("roles", role.epoch), &role)?;
+        self.has_advanced.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Each cluster's latest record.

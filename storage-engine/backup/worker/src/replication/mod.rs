@@ -1,5 +1,6 @@
 //! The worker of a copy in another cluster. [`cairn_backup_core::replication`] has the protocol.
 
+mod changes;
 mod likeness;
 mod marks;
 mod repair;
@@ -180,6 +181,17 @@ impl CopyWorker {
             )));
         }
         self.replicator().prepare_promotion(force)
+    }
+
+    /// What this worker has changed so far. Each item follows "it has".
+    pub fn changes(&self) -> Vec<String> {
+        let mut changes: Vec<String> = self.site.changes.words();
+        changes.extend(
+            self.journal
+                .has_advanced()
+                .then(|| "changed the copy's role or settings".to_owned()),
+        );
+        changes
     }
 
     /// The copy's state.

@@ -18,6 +18,7 @@ use cairn_backup_store::{now_unix_s, random};
 use cairn_client::copies;
 use tonic::{Code, Status};
 
+use super::changes::{Change, Changes};
 use super::marks::{self, Labels};
 use super::standby::{self, Placement};
 use super::writer::Writer;
@@ -42,6 +43,7 @@ pub(super) struct ClusterSite {
     writer: Mutex<Option<Writer>>,
     /// Each volume's latest token, and the volume's generation before it was taken. A salvage keeps the token, but may lose its writes.
     tokens: Mutex<BTreeMap<String, (u64, u32)>>,
+    pub(super) changes: Changes,
 }
 
 impl ClusterSite {
@@ -53,6 +55,7 @@ impl ClusterSite {
             begun: Instant::now(),
             writer: Mutex::default(),
             tokens: Mutex::default(),
+            changes: Changes::default(),
         }
     }
 
@@ -91,7 +94,9 @@ impl ClusterSite {
             )));
         }
         update.extend(self.copy.clone().map(|copy| (COPY.to_owned(), copy)));
-        self.cluster.label(volume, update)
+        self.cluster.label(volume, update)?;
+        self.changes.note(Change::Enrolled, volume);
+        Ok(())
     }
 
     fn ready_snapshots(&self, volume: &str) -> Result<Vec<api::Snapshot>> {
@@ -120,6 +125,7 @@ impl ClusterSite {
                         })
                         .await
                 })?;
+                self.changes.note(Change::Expanded, volume);
             }
             (found.served_bytes >= size_bytes)
                 .then_some(())
@@ -264,10 +270,14 @@ impl Site for ClusterSite {
     }
 
     fn dismiss(&self, volume: &str) -> Result<()> {
-        let (_, Some(copy)) = self.labels(volume)? else {
+        let (labels, Some(copy)) = self.labels(volume)? else {
             return Ok(());
         };
-        self.cluster.label(volume, copies::leaving(&copy))
+        self.cluster.label(volume, copies::leaving(&copy))?;
+        if !labels.contains_key(COPY_LEFT) {
+            self.changes.note(Change::Dismissed, volume);
+        }
+        Ok(())
     }
 
     fn dismiss_deleted(&self, volume: &str) -> Result<()> {
@@ -287,6 +297,7 @@ impl Site for ClusterSite {
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
         if if_found(self.cluster.volume(volume))?.is_none() {
             standby::create(&self.cluster, volume, shape, size_bytes, &self.placement)?;
+            self.changes.note(Change::Created, volume);
         }
         let found: api::Volume = self.served(volume)?;
         if !self.is_member(&found) {
@@ -311,11 +322,12 @@ impl Site for ClusterSite {
     }
 
     fn configure(&self, volume: &str, token: u64, shape: &Shape, before: Option<&Shape>) -> Result<()> {
+        self.changes.note(Change::RoundBegun, volume);
         standby::configure(&self.cluster, (volume, token), shape, before, &self.placement)
     }
 
     fn fence(&self, volume: &str, force: bool) -> Result<u64> {
-        let generation: u32 = self.cluster.volume(volume)?.generation;
+        let before: api::Volume = self.cluster.volume(volume)?;
         // Each attempt has its own token, so that one which lands late cannot give the volume back to this worker.
         let attached: api::Attachment =
             self.cluster
@@ -339,7 +351,10 @@ impl Site for ClusterSite {
         self.tokens
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(volume.to_owned(), (attached.generation, generation));
+            .insert(volume.to_owned(), (attached.generation, before.generation));
+        if State::from(&before).access != Access::Fenced {
+            self.changes.note(Change::Fenced, volume);
+        }
         Ok(attached.generation)
     }
 
@@ -366,8 +381,9 @@ impl Site for ClusterSite {
         self.cluster
             .call(&format!("cannot unfence volume '{volume}'"), async |client| {
                 client.detach_volume(request.clone()).await
-            })
-            .map(drop)
+            })?;
+        self.changes.note(Change::Unfenced, volume);
+        Ok(())
     }
 
     fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
@@ -432,6 +448,9 @@ impl Site for ClusterSite {
             let taken: Vec<api::Snapshot> =
                 self.cluster
                     .cut(&Vec::from_iter(volumes.clone()), name, api::Freeze::Never)?;
+            for volume in volumes {
+                self.changes.note(Change::RoundBegun, volume);
+            }
             let is_ready: bool = taken
                 .iter()
                 .all(|snapshot| snapshot.state() == api::SnapshotState::Ready);
