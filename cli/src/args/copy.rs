@@ -69,9 +69,18 @@ fn parse_path(text: &str) -> Result<CopyPath, String> {
 #[derive(Subcommand, Debug)]
 pub enum CopyCommand {
     /// Create a copy of up to 64 volumes, with this cluster as its primary
+    ///
+    /// A name in use is a conflict (exit code 4).
     #[command(after_help = "Examples:
   cairn copy create vault/shop data wal")]
-    Create(CopySettingsArgs),
+    Create {
+        /// Its settings.
+        #[command(flatten)]
+        settings: CopySettingsArgs,
+        /// Succeed if this cluster is the primary of a copy with this name, these volumes and these times
+        #[arg(long)]
+        keep_existing: bool,
+    },
     /// Change a copy's volumes or times, on the primary
     #[command(after_help = "Examples:
   cairn copy set vault/shop --fence-after 5m

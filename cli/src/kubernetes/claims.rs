@@ -37,7 +37,7 @@ fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
         Command::Snapshot(SnapshotCommand::Delete(args)) => vec![&mut args.snapshot.volume],
         Command::Backup(BackupCommand::Create(args)) => args.volumes.iter_mut().collect(),
         Command::Copy(args) => match &mut args.command {
-            Some(CopyCommand::Create(args)) => args.volumes.iter_mut().collect(),
+            Some(CopyCommand::Create { settings, .. }) => settings.volumes.iter_mut().collect(),
             Some(CopyCommand::Set { settings, add, remove }) => {
                 settings.volumes.iter_mut().chain(add).chain(remove).collect()
             }

@@ -25,6 +25,8 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, Sleep), (West, Wake), (West, Create)]),
     ("a name in use is a conflict",
         &[(West, Create), (West, Snapshot), (West, Clone), (West, Write), (West, Snapshot), (West, Clone)]),
+    ("the name of a copy is a conflict, too",
+        &[(West, CopyCreate), (West, CopyCreate)]),
     ("the dry run of a revert knows a quota",
         &[(West, Snapshot), (West, SetTenant), (West, SetQuota), (West, Revert)]),
     ("a standby has all settings, and fails over at its quota",

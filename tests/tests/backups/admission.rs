@@ -143,7 +143,8 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
         typed(east.cluster, "volume delete x --force")?;
         refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
         east.load(1)?.stop();
-        refused(east.copy("create s3/shop data wal x"), 3, &["'x'"])?;
+        refused(east.copy("create s3/shop data wal x"), 4, &["--keep-existing"])?;
+        refused(east.copy("create s3/shop data wal x --keep-existing"), 3, &["'x'"])?;
         east.ok("set s3/shop --remove x")?;
 
         typed(west.cluster, "volume delete wal --force --keep-snapshots")?;

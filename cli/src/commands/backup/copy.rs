@@ -45,7 +45,10 @@ fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliEr
 pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> {
     let plain = |path: &CopyPath| open(job, path, Placement::default());
     let status: Status = match command {
-        CopyCommand::Create(args) => carry_out(&plain(&args.path)?, |own| create(own, args))?,
+        CopyCommand::Create {
+            settings,
+            keep_existing,
+        } => carry_out(&plain(&settings.path)?, |own| create(own, settings, *keep_existing))?,
         CopyCommand::Set { settings, add, remove } => {
             carry_out(&plain(&settings.path)?, |own| set(own, settings, add, remove))?
         }
@@ -120,9 +123,14 @@ fn settings(args: &CopySettingsArgs, volumes: BTreeSet<String>, interval_s: u64,
     }
 }
 
-fn create(worker: &CopyWorker, args: &CopySettingsArgs) -> Result<(), CliError> {
+fn create(worker: &CopyWorker, args: &CopySettingsArgs, keep_existing: bool) -> Result<(), CliError> {
     let first: Settings = settings(args, args.volumes.iter().cloned().collect(), 60, 0);
-    worker.replicator().create(&first).map_err(to_cli_error)?;
+    let created: Result<(), Error> = if keep_existing {
+        worker.replicator().create_or_keep(&first)
+    } else {
+        worker.replicator().create(&first)
+    };
+    created.map_err(to_cli_error)?;
     remark(&format!(
         "Keep `cairn copy run {}/{}` running in both clusters.",
         args.path.target, args.path.name

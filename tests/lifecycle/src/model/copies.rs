@@ -287,7 +287,7 @@ impl Replication {
         match (step.operation, step.side()) {
             (CopySet, 0) => named.is_superset(&self.members).then_some(named),
             (CopySet, _) => Some(&self.members - &[step.volume].into()).filter(|left| !left.is_empty()),
-            _ => (named == self.members).then_some(named),
+            _ => (step.keeps_existing() && named == self.members).then_some(named),
         }
     }
 

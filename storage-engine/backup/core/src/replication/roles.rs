@@ -45,19 +45,25 @@ impl Replicator<'_> {
         ))
     }
 
-    /// Creates the copy, with this cluster as its primary.
+    /// Like [`Self::create`], but accepts an existing copy of this primary with these settings.
+    pub fn create_or_keep(self, settings: &Settings) -> Result<()> {
+        let is_same = |role: Role| role.phase_of(self.site.id()) == Some(Phase::Primary) && role.settings == *settings;
+        if self.journal.last_role()?.is_some_and(is_same) {
+            return self.enrol(settings, Some(settings));
+        }
+        self.create(settings)
+    }
+
+    /// Creates the copy, with this cluster as its primary. A name in use is a conflict.
     pub fn create(self, settings: &Settings) -> Result<()> {
         settings.check()?;
         self.journal.repository.check_writable()?;
         let epoch: u64 = match self.journal.last_role()? {
             None => 0,
             Some(role) if role.phase == Phase::Deleted => self.finish_deletion(&role).map(|_| role.epoch)?,
-            Some(role) if role.phase_of(self.site.id()) == Some(Phase::Primary) && role.settings == *settings => {
-                return self.enrol(settings, Some(settings));
-            }
             Some(_) => {
                 return Err(Error::Conflict(format!(
-                    "copy '{}' already exists at this target: choose another name, or change it with `cairn copy set`",
+                    "copy '{}' already exists at this target: choose another name, change it with `cairn copy set`, or accept one with the same volumes and times with --keep-existing",
                     self.journal.name
                 )));
             }

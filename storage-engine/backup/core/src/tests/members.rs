@@ -83,6 +83,19 @@ fn a_worker_finishes_a_removal_however_often_it_is_killed() {
 }
 
 #[test]
+fn a_name_in_use_is_a_conflict_unless_the_same_copy_is_to_be_kept() {
+    let run: Run = Run::leased(8, 30);
+    let repeated: Result<()> = run.at("east", 0, |copy| copy.create(&settings(30)));
+    let changed: Result<()> = run.at("east", 0, |copy| copy.create_or_keep(&settings(60)));
+    assert!(matches!(
+        (repeated, changed),
+        (Err(Error::Conflict(_)), Err(Error::Conflict(_)))
+    ));
+    run.at("east", 0, |copy| copy.create_or_keep(&settings(30))).unwrap();
+    assert!(!wal(&run, "east").is_dismissed);
+}
+
+#[test]
 fn a_creation_that_another_worker_has_overtaken_dismisses_no_member() {
     let run: Run = Run::leased(8, 30);
     let (other, has_paused): (Settings, AtomicBool) = (settings(60), AtomicBool::new(false));
