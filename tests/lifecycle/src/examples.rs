@@ -37,7 +37,7 @@ pub(crate) const EXAMPLES: &[(&str, &[(Site, Operation)])] = &[
         &[(West, Snapshot), (West, DeleteSnapshot), (West, Delete), (West, Undelete)]),
     ("a former primary that is created again from its own round has its settings",
         &[(West, Limit), (West, CopyCreate), (West, Round), (East, ForcePromote), (West, DeleteNow), (West, ForcePromote)]),
-    ("a former primary may be fenced after its successor has deleted the copy",
+    ("the worker that fences the former primary of a deleted copy does not exit like a refusal",
         &[(West, CopyCreate), (West, Round), (East, ForcePromote), (East, CopyDelete), (West, Round)]),
     ("an encrypted primary is not demoted in favour of an unencrypted standby",
         &[(West, CopyCreate), (West, Round), (East, Round), (West, DeleteNow), (West, CreateEncrypted), (West, CopySet), (West, Demote)]),

@@ -109,14 +109,18 @@ impl Trial {
         let next: BTreeSet<Model> = match &outcome {
             Outcome::Done => after(&before, &step),
             Outcome::Unknown(_) if !matches!(step.operation, Operation::Write | Operation::Trim) => BTreeSet::new(),
-            Outcome::Refused(_) | Outcome::Unknown(_) => {
-                before.iter().flat_map(|model| model.after_contact(&step)).collect()
+            Outcome::Refused(_) if !may_be_done => before,
+            // A refusal may follow an attempt that was interrupted.
+            Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => {
+                before.iter().flat_map(|model| model.after_failure(&step)).collect()
             }
         };
         match (&outcome, next.is_empty()) {
             (Outcome::Done, true) => self.report(Rule::Accepted, "it has succeeded", "[ $status != 0 ]"),
             (Outcome::Unknown(said), true) => self.report(Rule::Stuck, said, "[ $status != 5 ]"),
-            (Outcome::Refused(said) | Outcome::Unknown(said), _) if is_promised && !may_be_done => {
+            (Outcome::Refused(said) | Outcome::Failed(said) | Outcome::Unknown(said), _)
+                if is_promised && !may_be_done =>
+            {
                 self.report(Rule::Refused, said, "[ $status = 0 ]");
             }
             _ => {}
@@ -142,12 +146,18 @@ impl Trial {
             may_be_done = true;
         }
         let (begun, mut refusals): (Instant, u32) = (Instant::now(), 0);
+        let mut has_failed: bool = false;
         loop {
-            let outcome: Outcome = self.attempt(step)?;
+            let outcome: Outcome = match self.attempt(step)? {
+                // What an earlier attempt has changed stays.
+                Outcome::Refused(said) if has_failed => Outcome::Failed(said),
+                outcome => outcome,
+            };
+            has_failed |= matches!(outcome, Outcome::Failed(_));
             let again: bool = match outcome {
                 Outcome::Done => false,
                 // After an interruption the refusal may be for having succeeded, so it is not awaited for long.
-                Outcome::Refused(_) => insists && (!may_be_done || refusals < 15),
+                Outcome::Refused(_) | Outcome::Failed(_) => insists && (!may_be_done || refusals < 15),
                 Outcome::Unknown(_) => step.operation.is_repeatable(),
             };
             may_be_done |= matches!(outcome, Outcome::Unknown(_));

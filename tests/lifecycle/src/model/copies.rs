@@ -59,7 +59,7 @@ impl Model {
         let Some(mut copy) = self.copy.take() else {
             return match step.operation {
                 CopyCreate => self.create_copy(step),
-                Round | CopyDelete => Some(()),
+                CopyDelete => Some(()),
                 _ => None,
             };
         };

@@ -181,6 +181,7 @@ impl Volume {
                 self.holder = Holder::Client;
             }
             Detach | Salvage => {
+                require(step.operation == Salvage || self.holder != Holder::Fence)?;
                 if self.holder == Holder::Client && (step.operation == Detach || choice == 0) {
                     self.holder = Holder::Nobody;
                 }

@@ -193,13 +193,12 @@ impl Model {
         self.after(step).iter().any(|next| next != self)
     }
 
-    /// What may hold once a step has made contact, before anything is admitted. A client's connection wakes its volume. A copy's worker
-    /// first reads its role, and must fence a former primary whether or not it can then do its work.
-    pub(crate) fn after_contact(&self, step: &Step) -> [Self; 2] {
+    /// What may hold after admitted work has failed or was interrupted: the step may have its first result. A client's connection has
+    /// woken its volume, or a copy's worker has matched the fences to its role.
+    pub(crate) fn after_failure(&self, step: &Step) -> [Self; 2] {
         let mut next: Self = self.clone();
         match step.operation {
             Operation::Write | Operation::Trim => next.wake_for_client(step),
-            Operation::CopyDelete => {}
             operation if operation.is_of_copy() => next.match_fences_to_role(step),
             _ => {}
         }

@@ -4,6 +4,7 @@ mod absence;
 mod procedures;
 
 use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::process::Child;
 use std::thread;
@@ -22,6 +23,8 @@ use crate::step::{Name, Operation, Site, Step};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The exit code of `cairn` after which a change may or may not have happened.
 const UNAVAILABLE: i32 = 5;
+/// That of admitted work that has failed.
+const INCOMPLETE: i32 = 7;
 /// That of a panic, which is no refusal.
 const PANIC: i32 = 101;
 const LABELS_MAX: usize = 16;
@@ -30,7 +33,10 @@ const LABELS_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
+    /// Nothing may have changed.
     Refused(String),
+    /// It was admitted, and has only its first result.
+    Failed(String),
     Unknown(String),
 }
 
@@ -38,6 +44,7 @@ impl Outcome {
     fn of(ran: Result<Ran>) -> Self {
         match ran {
             Ok(ran) if ran.code == Some(0) => Self::Done,
+            Ok(ran) if ran.code == Some(INCOMPLETE) => Self::Failed(ran.stderr),
             Ok(ran) if ran.code.is_some_and(|code| ![UNAVAILABLE, PANIC].contains(&code)) => Self::Refused(ran.stderr),
             Ok(ran) => Self::Unknown(ran.stderr),
             Err(error) => Self::Unknown(error.to_string()),
@@ -243,6 +250,11 @@ fn line_of(step: &Step, is_secret: bool) -> String {
     }
 }
 
+fn is_timeout(error: &anyhow::Error) -> bool {
+    (error.downcast_ref::<io::Error>())
+        .is_some_and(|cause| matches!(cause.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock))
+}
+
 fn write_through(address: &Address, step: &Step, is_secret: bool, timeout: Duration) -> Outcome {
     let first: u32 = image::blocks_of(step.number).start;
     let (command, data): (Command, Vec<u8>) = if step.operation == Operation::Write {
@@ -257,11 +269,13 @@ fn write_through(address: &Address, step: &Step, is_secret: bool, timeout: Durat
     };
     let mut client: Client = match Client::connect_as(address, step.volume, dialect) {
         Ok(client) => client,
+        // The engine has not answered, so it may have admitted the connection.
+        Err(error) if is_timeout(&error) => return Outcome::Unknown(format!("{error:#}")),
         Err(error) => return Outcome::Refused(format!("{error:#}")),
     };
     let outcome: Outcome = match client.call(command, (first * BLOCK).into(), 2 * BLOCK, &data) {
         Ok(reply) if reply.error == 0 => Outcome::Done,
-        Ok(reply) => Outcome::Refused(format!("NBD error {}", reply.error)),
+        Ok(reply) => Outcome::Failed(format!("NBD error {}", reply.error)),
         Err(error) => Outcome::Unknown(format!("{error:#}")),
     };
     // The engine may have closed the connection first.
