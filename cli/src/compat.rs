@@ -3,9 +3,12 @@
 //! Such an engine ignores the request field that asks for the check, even if it only forwards the request. So during a
 //! rolling upgrade the CLI checks instead. Until 551ba86.
 
-use cairn_api::control::{ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replica, Volume};
+use cairn_api::control::{
+    ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replacement, Replica, Volume, VolumeState,
+};
 use cairn_api::features::Feature;
 use cairn_api::status::{MemberRole, VolumeHealth};
+use cairn_client::regions;
 use tonic::Response;
 
 use crate::context::Context;
@@ -23,6 +26,37 @@ pub(crate) fn check_id(name: &str, id: u64, asked_id: u64) -> Result<(), CliErro
     }
     let what: String = format!("'{name}' has the ID {id}, not {asked_id}, so it is another one");
     Err(CliError::new(Kind::Conflict, what, ""))
+}
+
+/// Refuses to bring a volume's replica to a node that has another. A meta leader of 0.1.0 allows that if no other node has a disk.
+pub(crate) fn refuse_crowding(cluster: &ClusterStatus, old: &str, new: &str) -> Result<(), CliError> {
+    let is = |id: &str, disk: &str| regions::whole(id) == regions::whole(disk);
+    let has_begun = |own: &Replacement| is(&own.old_disk_id, old) && is(&own.new_disk_id, new);
+    let mut nodes = cluster.nodes.iter().filter_map(|node| node.spec.as_ref());
+    let Some(node) = nodes
+        .find(|node| node.disks.iter().any(|disk| is(&disk.disk_id, new)))
+        .filter(|_| !cluster.replacements.iter().any(has_begun))
+    else {
+        return Ok(());
+    };
+    let is_crowded = |volume: &&Volume| {
+        let all = || volume.replicas.iter().chain(&volume.joining);
+        // The engines refuse two replicas on one disk themselves.
+        volume.state() != VolumeState::Deleting
+            && all().any(|own| is(&own.disk_id, old) && own.node_id != node.node_id)
+            && all().any(|own| !is(&own.disk_id, new) && own.node_id == node.node_id)
+    };
+    let Some(volume) = cluster.volumes.iter().find(is_crowded) else {
+        return Ok(());
+    };
+    Err(CliError::new(
+        Kind::Refused,
+        format!(
+            "volume '{}' would have two replicas on node '{}', and could stop without that node",
+            volume.name, node.name
+        ),
+        "choose a disk of another node, or add --force if no other node has one",
+    ))
 }
 
 /// Refuses to remove a silent node without which a volume has no quorum.

@@ -1,7 +1,7 @@
 //! `cairn disk replace`: starts a disk replacement, and optionally waits for it to finish. The control API cancels a replacement whose new disk is the old one.
 
 use cairn_api::control;
-use cairn_client::{Pauses, regions};
+use cairn_client::Pauses;
 use tonic::Response;
 
 use super::disk;
@@ -26,12 +26,13 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         ));
     }
     if !args.force && !args.cancel {
-        refuse_crowding(&context.cluster().await?, &old, &new)?;
+        crate::compat::refuse_crowding(&context.cluster().await?, &old, &new)?;
     }
     let old_node: Option<String> = disk::find(context, &old).await.map(|disk| disk.node);
     let request = control::ReplaceDiskRequest {
         old_disk_id: old.clone(),
         new_disk_id: new,
+        force: args.force,
     };
     let begun = context
         .engines
@@ -60,37 +61,6 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         view.old_node = name;
     }
     context.output.show(&view)
-}
-
-/// Refuses to bring a volume's replica to a node that has another. The engines allow that if no other node has a disk.
-fn refuse_crowding(cluster: &control::ClusterStatus, old: &str, new: &str) -> Result<(), CliError> {
-    let is = |id: &str, disk: &str| regions::whole(id) == regions::whole(disk);
-    let has_begun = |own: &control::Replacement| is(&own.old_disk_id, old) && is(&own.new_disk_id, new);
-    let mut nodes = cluster.nodes.iter().filter_map(|node| node.spec.as_ref());
-    let Some(node) = nodes
-        .find(|node| node.disks.iter().any(|disk| is(&disk.disk_id, new)))
-        .filter(|_| !cluster.replacements.iter().any(has_begun))
-    else {
-        return Ok(());
-    };
-    let is_crowded = |volume: &&control::Volume| {
-        let all = || volume.replicas.iter().chain(&volume.joining);
-        // The engines refuse two replicas on one disk themselves.
-        volume.state() != control::VolumeState::Deleting
-            && all().any(|own| is(&own.disk_id, old) && own.node_id != node.node_id)
-            && all().any(|own| !is(&own.disk_id, new) && own.node_id == node.node_id)
-    };
-    let Some(volume) = cluster.volumes.iter().find(is_crowded) else {
-        return Ok(());
-    };
-    Err(CliError::new(
-        Kind::Refused,
-        format!(
-            "volume '{}' would have two replicas on node '{}', and could stop without that node",
-            volume.name, node.name
-        ),
-        "choose a disk of another node, or add --force if no other node has one",
-    ))
 }
 
 /// Waits until nothing is left on the old disk.

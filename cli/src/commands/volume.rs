@@ -298,6 +298,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     }
     let request = control::DeleteVolumeRequest {
         check_loss: true,
+        skip_loss_check: false,
         now: args.now,
         name: name.clone(),
         force: args.force,

@@ -12,7 +12,7 @@ use super::table::{Column, layout};
 use super::{View, non_empty, printable, span};
 
 /// Fields by which programs talk to each other, or that another field repeats. JSON output has them.
-const INTERNAL: [&str; 10] = [
+const INTERNAL: [&str; 11] = [
     "actor",
     "check_loss",
     "check_room",
@@ -22,6 +22,7 @@ const INTERNAL: [&str; 10] = [
     "limits",
     "near_only",
     "request_id",
+    "skip_loss_check",
     "standby_token",
 ];
 

@@ -408,6 +408,7 @@ impl Controller for ControllerService {
             name: name.clone(),
             // Whoever restores from one has often deleted the claim.
             keep_snapshots: true,
+            skip_loss_check: true,
             ..api::DeleteVolumeRequest::default()
         };
         // No volume has a name that none can have.

@@ -146,6 +146,7 @@ pub(super) async fn look(context: &Context, health_report: &HealthReport, claims
         let request: DeleteVolumeRequest = DeleteVolumeRequest {
             name,
             keep_snapshots: true,
+            skip_loss_check: true,
             ..DeleteVolumeRequest::default()
         };
         let binned = health_report

@@ -79,6 +79,7 @@ pub(super) async fn move_to_bin(pass: &Pass<'_>, volume: &str) -> Result<(), Err
     let request: DeleteVolumeRequest = DeleteVolumeRequest {
         name: volume.to_owned(),
         keep_snapshots: true,
+        skip_loss_check: true,
         ..Default::default()
     };
     let engines: Engines = pass.engines().await?;

@@ -96,3 +96,11 @@ pub(crate) fn check_client<T>(request: &tonic::Request<T>, client: &str) -> Resu
         _ => Ok(()),
     }
 }
+
+/// Whether the operator or the CSI controller makes the request.
+pub(crate) fn acts_for_kubernetes<T>(request: &tonic::Request<T>) -> bool {
+    let caller = request.extensions().get::<Caller>();
+    caller
+        .and_then(|caller| caller.identity.as_ref())
+        .is_some_and(|identity| matches!(identity.role, Role::Operator | Role::CsiController))
+}

@@ -150,6 +150,7 @@ impl Control for ControlService {
     }
 
     async fn delete_volume(&self, request: Request<api::DeleteVolumeRequest>) -> Reply<api::DeleteVolumeReply> {
+        let request: Request<api::DeleteVolumeRequest> = volumes::guarded(request);
         on_leader!(&self.engine, request, delete_volume, |engine, request| volumes::delete(
             &engine, request, false
         ))
@@ -333,6 +334,7 @@ impl Control for ControlService {
     }
 
     async fn bin_volume(&self, request: Request<api::DeleteVolumeRequest>) -> Reply<api::DeleteVolumeReply> {
+        let request: Request<api::DeleteVolumeRequest> = volumes::guarded(request);
         on_leader!(&self.engine, request, bin_volume, |engine, request| volumes::delete(
             &engine, request, true
         ))

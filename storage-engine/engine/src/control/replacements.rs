@@ -13,6 +13,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::reason::Reason;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::names::some_of;
 use cairn_catalogue::planner::admission;
@@ -41,7 +42,7 @@ pub(super) async fn replace(
     {
         return Ok(cancelled);
     }
-    begin(engine, old, new)
+    begin(engine, old, new, request.force)
         .await
         .map_err(|status| with_bin(&engine.meta.view(), old, status))
 }
@@ -55,7 +56,7 @@ fn with_bin(catalogue: &Catalogue, old: DiskId, status: Status) -> Status {
         .filter(|group| catalogue.is_only_binned(*group))
         .filter_map(|group| Some(catalogue.volumes.get(&group)?.name.as_str()))
         .collect();
-    if binned.is_empty() || status.code() != Code::FailedPrecondition {
+    if binned.is_empty() || status.code() != Code::FailedPrecondition || Reason::of(&status).is_some() {
         return status;
     }
     Status::failed_precondition(format!(
@@ -65,7 +66,7 @@ fn with_bin(catalogue: &Catalogue, old: DiskId, status: Status) -> Status {
     ))
 }
 
-async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId) -> Result<api::Replacement, Status> {
+async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId, force: bool) -> Result<api::Replacement, Status> {
     let turn: Turn<'_> = turn(engine).await?;
     let (departure, after) = admission::meta_departure(&turn.catalogue, &turn.seen, old, new)
         .filter(|_| turn.seen.outdated.is_empty())
@@ -82,6 +83,9 @@ async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId) -> Result<api::Re
             let owed: u64 =
                 admission::replacement(&catalogue, &turn.seen, old, new).map_err(Status::failed_precondition)?;
             check(engine, &catalogue, (old, new), owed, taken.entry(new).or_default()).await?;
+            if !force {
+                refuse_crowding(&catalogue, old, new)?;
+            }
             commands.push(command);
         }
     }
@@ -95,6 +99,26 @@ async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId) -> Result<api::Re
     }
     drop(turn);
     describe(engine, &engine.meta.view(), old).await
+}
+
+/// Refuses to bring a volume's replica to a node that has another. The catalogue allows that if no other node has a disk.
+fn refuse_crowding(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
+    let from: Option<NodeId> = catalogue.node_of(old).map(|node| node.id);
+    let Some(to) = catalogue.node_of(new).filter(|node| Some(node.id) != from) else {
+        return Ok(());
+    };
+    let is_crowded = |volume: &&VolumeRecord| {
+        let (changes, members) = (&volume.member_changes, volume.members());
+        !volume.deleting
+            && changes.is_on(&members, old)
+            && changes.staying(&members, old).iter().any(|own| own.node == to.id)
+    };
+    catalogue.visible_volumes().find(is_crowded).map_or(Ok(()), |volume| {
+        Err(Reason::NeedsForce.refusal(format!(
+            "volume '{}' would have two replicas on node '{}', and could stop without that node: choose a disk of another node, or add --force if no other node has one",
+            volume.name, to.name
+        )))
+    })
 }
 
 /// Cancels the disk's replacement, and says how far that had come; `None` if it has none.
@@ -335,4 +359,19 @@ async fn ask_node(engine: &Arc<Engine>, id: NodeId, address: &str) -> Result<api
         return Ok(node::info(engine).await);
     }
     route::probe(Arc::clone(engine), address.to_owned()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::samples::{add_volume, disk, sample};
+
+    use super::*;
+
+    #[test]
+    fn a_replica_needs_force_to_join_another_on_its_node() {
+        let mut catalogue = sample(4);
+        add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+        let reason = |new: u8| refuse_crowding(&catalogue, disk(1), disk(new)).map_err(|status| Reason::of(&status));
+        assert_eq!([reason(2), reason(4)], [Err(Some(Reason::NeedsForce)), Ok(())]);
+    }
 }

@@ -12,9 +12,10 @@ use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
 use cairn_core::event::AttachmentChange;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::{attach, bin};
+use crate::access;
 use crate::peers::attachment::client_name;
 use crate::peers::{feature_gates, lookup, route, standing, survey, volume_state};
 use crate::state::Engine;
@@ -83,6 +84,15 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
     let mut message: api::Volume = survey::describe(&catalogue, volume, &survey);
     portals.add_to(&mut message);
     Ok(message)
+}
+
+/// Makes the check for a loss the default. Only the engine that the caller has reached knows who that is, so that one decides. The operator
+/// and the CSI controller of 0.1.0 lack `skip_loss_check`, and are known by their certificates.
+pub(super) fn guarded(mut request: Request<api::DeleteVolumeRequest>) -> Request<api::DeleteVolumeRequest> {
+    if !(request.get_ref().skip_loss_check || route::was_forwarded(&request) || access::acts_for_kubernetes(&request)) {
+        request.get_mut().check_loss = true;
+    }
+    request
 }
 
 /// On the meta leader: marks the volume and waits a little for its replicas to go.
@@ -224,6 +234,20 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
 mod tests {
     use super::*;
     use cairn_catalogue::samples::{add_volume, sample};
+
+    #[test]
+    fn a_deletion_is_checked_unless_it_says_otherwise_or_another_engine_has_decided() {
+        let plain = api::DeleteVolumeRequest::default;
+        let skipping = api::DeleteVolumeRequest {
+            skip_loss_check: true,
+            ..plain()
+        };
+        let requests = [Request::new(plain()), Request::new(skipping), route::forward(plain())];
+        assert_eq!(
+            requests.map(|own| guarded(own).get_ref().check_loss),
+            [true, false, false]
+        );
+    }
 
     #[test]
     fn pages_are_by_name_and_say_whether_there_is_another() {

@@ -28,6 +28,7 @@ impl Bench {
         let request = api::ReplaceDiskRequest {
             old_disk_id: old.to_owned(),
             new_disk_id: new.to_owned(),
+            force: false,
         };
         self.client(by)
             .replace_disk(request)
