@@ -69,7 +69,7 @@ pub enum Feature {
     Requests,
     /// Usage is recorded under the labels that a volume had at the time.
     UsageByLabels,
-    /// Leaders report the writes that wait for the space of the bin, and a volume in it can lose single replicas.
+    /// Leaders report the writes that wait for the space of the bin, a volume in it can lose single replicas, and optional moves are recorded as such.
     BinOnDemand,
 }
 

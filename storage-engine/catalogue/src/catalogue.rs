@@ -184,6 +184,14 @@ impl Catalogue {
         }
     }
 
+    /// Whether an optional move, which can still be cancelled, brings the group's replica to this disk.
+    pub fn is_optional_on(&self, group: GroupId, disk: DiskId) -> bool {
+        self.group(group).is_some_and(|group| {
+            let mut moves = group.changes.moves.iter();
+            moves.any(|own| own.is_optional && own.joining.disk == disk && group.can_cancel(own))
+        })
+    }
+
     /// A volume's group, unless it is being deleted, or the meta group.
     pub fn group(&self, id: GroupId) -> Option<Group<'_>> {
         let volume = self.volumes.get(&id).filter(|volume| !volume.deleting);

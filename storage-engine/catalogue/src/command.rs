@@ -428,6 +428,15 @@ pub enum PlacementCommand {
         /// Where the new one comes.
         place: (NodeId, DiskId),
     },
+    /// As [`Command::MoveReplica`], for a move that is recorded as optional.
+    OptionalMove {
+        /// The volume.
+        group: GroupId,
+        /// The replica that goes.
+        replica: ReplicaId,
+        /// Where the new one comes.
+        place: (NodeId, DiskId),
+    },
     /// Adds replicas to a volume that has fewer than its count, even while clones read from it.
     Regrow {
         /// The volume.

@@ -149,6 +149,9 @@ fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Dec
             coming,
             going,
         } => replicas::set_count(catalogue, *group, (*from, *to), coming, going),
+        PlacementCommand::OptionalMove { group, replica, place } => {
+            moves::relocate_optionally(catalogue, *group, *replica, *place)
+        }
         PlacementCommand::Rebuild { group, replica, place } => moves::rebuild(catalogue, *group, *replica, *place),
         PlacementCommand::Regrow { group, coming } => replicas::regrow(catalogue, *group, coming),
         PlacementCommand::CancelMoves { group, joining } => cancellation::of_moves(catalogue, *group, *joining),

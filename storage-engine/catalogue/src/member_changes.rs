@@ -104,6 +104,8 @@ pub struct ReplicaMove {
     pub joining: Member,
     /// How far it is.
     pub step: MoveStep,
+    /// Whether it only evens out disks or improves locality.
+    pub is_optional: bool,
 }
 
 /// What has happened to a group's members since its creation, and what is to happen.
@@ -202,6 +204,7 @@ impl MemberChanges {
             leaving: Vec::new(),
             joining,
             step: MoveStep::Make,
+            is_optional: false,
         });
     }
 
@@ -233,6 +236,7 @@ impl MemberChanges {
             replica_move.leaving.push(replica_move.joining);
             replica_move.joining = joining;
             replica_move.step = MoveStep::Make;
+            replica_move.is_optional = false;
             return;
         }
         let leaving = present.iter().find(|member| member.disk == disk).copied();
@@ -241,6 +245,7 @@ impl MemberChanges {
             leaving: leaving.into_iter().collect(),
             joining,
             step: MoveStep::Make,
+            is_optional: false,
         });
     }
 

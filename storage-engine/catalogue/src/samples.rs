@@ -260,6 +260,7 @@ fn placement() -> impl Strategy<Value = Command> {
                 coming: Vec::from_iter(flag.then_some(place)),
                 going: Vec::from_iter((number == 1).then_some(replica)),
             },
+            2 if replica.get().is_multiple_of(2) => PlacementCommand::OptionalMove { group, replica, place },
             2 => PlacementCommand::Rebuild { group, replica, place },
             3 => PlacementCommand::CancelMoves {
                 group,

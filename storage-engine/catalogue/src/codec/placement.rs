@@ -32,11 +32,8 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             from,
             to,
         }),
-        PlacementCommand::Rebuild { group, replica, place } => Kind::Rebuild(wire::MoveReplica {
-            group: group.get(),
-            replica: replica.get(),
-            place: Some(place_to_wire(place)),
-        }),
+        PlacementCommand::Rebuild { group, replica, place } => Kind::Rebuild(moved(group, replica, place)),
+        PlacementCommand::OptionalMove { group, replica, place } => Kind::OptionalMove(moved(group, replica, place)),
         PlacementCommand::Regrow { group, coming } => Kind::Regrow(set_to_wire(group, coming, Vec::new())),
         PlacementCommand::CancelMoves { group, joining } => Kind::CancelMoves(wire::CancelMove {
             group: group.get(),
@@ -56,6 +53,14 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
         PlacementCommand::RemoveDisk(disk) => Kind::RemoveDisk(named(disk)),
     };
     wire::Placement { kind: Some(kind) }
+}
+
+fn moved(group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> wire::MoveReplica {
+    wire::MoveReplica {
+        group: group.get(),
+        replica: replica.get(),
+        place: Some(place_to_wire(place)),
+    }
 }
 
 fn named(disk: DiskId) -> wire::NamedDisk {
@@ -83,6 +88,11 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
             }
         }
         Kind::Rebuild(moved) => PlacementCommand::Rebuild {
+            group: GroupId(moved.group),
+            replica: ReplicaId(moved.replica),
+            place: place_from_wire(&moved.place.ok_or(CodecError::Field("place"))?)?,
+        },
+        Kind::OptionalMove(moved) => PlacementCommand::OptionalMove {
             group: GroupId(moved.group),
             replica: ReplicaId(moved.replica),
             place: place_from_wire(&moved.place.ok_or(CodecError::Field("place"))?)?,

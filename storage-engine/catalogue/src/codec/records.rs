@@ -78,6 +78,7 @@ fn move_to_wire(replica_move: &ReplicaMove) -> wire::Swap {
         leaving: members_to_wire(&replica_move.leaving),
         joining: Some(member_to_wire(&replica_move.joining)),
         step: replica_move.step.code(),
+        is_optional: replica_move.is_optional,
     }
 }
 
@@ -86,6 +87,7 @@ fn move_from_wire(replica_move: &wire::Swap) -> Result<ReplicaMove, CodecError> 
         leaving: members_from_wire(&replica_move.leaving)?,
         joining: member_from_wire(replica_move.joining.as_ref().ok_or(CodecError::Field("joining"))?)?,
         step: step(replica_move.step)?,
+        is_optional: replica_move.is_optional,
     })
 }
 

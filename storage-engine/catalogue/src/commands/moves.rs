@@ -18,6 +18,28 @@ pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId
     })
 }
 
+/// Decides on [`crate::PlacementCommand::OptionalMove`].
+pub(crate) fn relocate_optionally(
+    catalogue: &Catalogue,
+    group: GroupId,
+    replica: ReplicaId,
+    place: (NodeId, DiskId),
+) -> Decision {
+    let (outcome, mut changes) = relocate(catalogue, group, replica, place)?;
+    for change in &mut changes {
+        if let Change::Volume(volume) = change
+            && let Some(begun) = volume
+                .member_changes
+                .moves
+                .iter_mut()
+                .find(|own| own.joining.disk == place.1)
+        {
+            begun.is_optional = true;
+        }
+    }
+    Ok((outcome, changes))
+}
+
 /// Decides on [`crate::PlacementCommand::Rebuild`].
 pub(crate) fn rebuild(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
     begin(catalogue, group, replica, place, |volume| {

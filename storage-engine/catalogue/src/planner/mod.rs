@@ -224,6 +224,7 @@ impl Planner {
         } else {
             now
         };
+        self.optional.mark(seen, &mut proposals);
         known_to_all(seen, proposals)
     }
 }

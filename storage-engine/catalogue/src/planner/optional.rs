@@ -1,8 +1,10 @@
 //! Moves that only even out disks or improve locality. They are not worth slowing a volume's writers for long, nor any of the bin.
 //!
-//! Such a move is cancelled, and planned again after the volume's cool-down period. Only the leader that began it knows that it is
-//! optional, so a new leader lets it finish. The disk that receives it cannot tell it from a rebuild, and would purge the bin for it. So
-//! none begins unless it fits beside the bin.
+//! Such a move is cancelled, and planned again after the volume's cool-down period. None begins unless it fits beside the bin. The
+//! catalogue records that it is optional, so a new leader treats it alike, and the disk that receives it purges nothing for it. If it
+//! has become a rebuild meanwhile and lacks space, it is cancelled as stuck, and planned again as a rebuild.
+//!
+//! Engines of 0.1.0 cannot record that. While one runs, only the leader that began a move knows that it is optional.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use cairn_api::ids::{DiskId, GroupId};
 use super::Proposal;
 use super::targets::Targets;
 use crate::catalogue::Catalogue;
-use crate::command::Command;
+use crate::command::{Command, PlacementCommand};
 use crate::observation::Observation;
 
 /// For so long in all a move may slow writers: a burst should not waste what has been copied.
@@ -34,6 +36,18 @@ impl OptionalMoves {
         }
     }
 
+    /// Has the catalogue record which of the proposed moves were [added](Self::add).
+    pub(super) fn mark(&self, seen: &Observation, proposals: &mut [Proposal]) {
+        for (command, _) in proposals {
+            if let Command::MoveReplica { group, replica, place } = *command
+                && seen.without_optional_moves.is_empty()
+                && self.slowed.contains_key(&(group, place.1))
+            {
+                *command = PlacementCommand::OptionalMove { group, replica, place }.into();
+            }
+        }
+    }
+
     /// Counts the time since the last observation, and forgets the moves that have ended.
     pub(super) fn observe(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
         let passed: Duration = now.saturating_sub(std::mem::replace(&mut self.observed_at, now));
@@ -46,6 +60,9 @@ impl OptionalMoves {
             }
             group.changes.moves.iter().any(|own| own.joining.disk == *disk)
         });
+        for (group, own) in catalogue.moves().filter(|(_, own)| own.is_optional) {
+            self.slowed.entry((group, own.joining.disk)).or_default();
+        }
     }
 
     pub(super) fn why_too_costly(&self, targets: &Targets<'_>, group: GroupId, to: DiskId) -> Option<&'static str> {

@@ -75,6 +75,7 @@ fn moves(list: &[(&[u8], u8)]) -> MemberChanges {
         leaving: members(leaving),
         joining: members(&[*joining])[0],
         step: MoveStep::Join,
+        is_optional: false,
     };
     MemberChanges {
         moves: list.iter().map(one).collect(),

@@ -149,6 +149,9 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         without_witness: feature_gates::older_than(engine, catalogue, Feature::Witness)
             .map(|node| node.id)
             .collect(),
+        without_optional_moves: feature_gates::older_than(engine, catalogue, Feature::BinOnDemand)
+            .map(|node| node.id)
+            .collect(),
         without_regrowth: feature_gates::older_than(engine, catalogue, Feature::SalvageWithClones)
             .map(|node| node.id)
             .collect(),

@@ -207,7 +207,7 @@ fn unfreed_blocks(space: &SpaceStatus, all: &Holdings) -> u64 {
 }
 
 /// Tells other disks' engines of the writes that wait for them, and returns what waits for this disk. Nothing in the bin gives way to
-/// the flattening or the rebuild of a volume that is in the bin itself.
+/// the flattening or the rebuild of a volume that is in the bin itself, nor to an optional move.
 fn share_out(
     engine: &Arc<Engine>,
     view: &Catalogue,
@@ -219,7 +219,7 @@ fn share_out(
     for ((full, _, waiter), blocks) in shortages
         .blocks
         .iter()
-        .filter(|((_, group, _), _)| !view.is_only_binned(*group))
+        .filter(|((full, group, _), _)| !view.is_only_binned(*group) && !view.is_optional_on(*group, *full))
     {
         let most: &mut u64 = match waiter {
             Waiter::Write => writes.entry(*full).or_default(),

@@ -221,6 +221,25 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
 }
 
 #[test]
+fn a_move_stays_optional_under_a_new_leader() {
+    let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+    scene.stored_bytes = GIB / 2;
+    for seconds in [0, 0, 1800, 1800] {
+        scene.look(seconds);
+    }
+    let is_moving = |scene: &Scene| {
+        let mut moves = scene.catalogue.moves();
+        moves.any(|(group, _)| scene.catalogue.is_optional_on(group, disk(4)))
+    };
+    assert!(is_moving(&scene));
+    scene.planner = crate::planner::Planner::new(scene.planner.settings);
+    let full = scene.seen().capacities[&disk(4)];
+    scene.binned.insert(disk(4), full);
+    scene.look(1);
+    assert!(!is_moving(&scene));
+}
+
+#[test]
 fn a_volume_that_moves_sheds_any_replica_and_its_move_is_cancelled() {
     for (full, left) in [(1, &[2_u8, 3][..]), (2, &[1, 3]), (4, &[1, 2, 3])] {
         let mut scene = binned(4, &[&[1, 2, 3]]);
