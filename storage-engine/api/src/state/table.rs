@@ -41,7 +41,7 @@ table! {
             "complete" ""
         Flattening    [Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]
             "still being flattened" "wait for that"
-        Asleep        [Wake   Wake   Wake   Yes    No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes]
+        Asleep        [Wake   Wake   Wake   Yes    No     No     No     No     No     No     Yes    No     Yes    Yes    Yes    Yes    No     No     Yes]
             "asleep in a backup" "use it, or run `cairn volume wake VOLUME`"
         Waking        [Yes    Yes    Yes    Yes    No     No     No     No     No     No     Yes    Yes    Yes    Yes    Yes    Yes    No     No     Yes]
             "waking up, and still being restored" "run `cairn volume wake VOLUME` to complete that"
