@@ -104,7 +104,7 @@ pub struct ReplicaMove {
     pub joining: Member,
     /// How far it is.
     pub step: MoveStep,
-    /// Whether it only evens out disks or improves locality.
+    /// Whether it only rebalances or improves locality.
     pub is_optional: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Protobuf encoding of [`PlacementCommand`].
 
-use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 
 use super::wire::placement::Kind;
 use super::{

@@ -224,7 +224,7 @@ impl Planner {
         } else {
             now
         };
-        self.optional.mark(seen, &mut proposals);
+        self.optional.mark(seen, &mut proposals, may_balance);
         known_to_all(seen, proposals)
     }
 }

@@ -1,10 +1,11 @@
-//! Moves that only even out disks or improve locality. They are not worth slowing a volume's writers for long, nor any of the bin.
+//! Moves that only rebalance or improve locality. They are not worth any of the bin.
 //!
-//! Such a move is cancelled, and planned again after the volume's cool-down period. None begins unless it fits beside the bin. The
-//! catalogue records that it is optional, so a new leader treats it alike, and the disk that receives it purges nothing for it. If it
-//! has become a rebuild meanwhile and lacks space, it is cancelled as stuck, and planned again as a rebuild.
+//! None begins unless it fits beside the bin. The catalogue records that it is optional, so the disk that receives it purges nothing for
+//! it, and any leader cancels it once it no longer fits. If it has become a rebuild meanwhile and lacks space, it is cancelled as stuck,
+//! and planned again as a rebuild. Engines of 0.1.0 cannot record that, so while one runs only the leader that began a move knows.
 //!
-//! Engines of 0.1.0 cannot record that. While one runs, only the leader that began a move knows that it is optional.
+//! Unless it improves the spread, that leader also cancels a move that slows its volume's writers for long. It is planned again after
+//! the volume's cool-down period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,12 +37,12 @@ impl OptionalMoves {
         }
     }
 
-    /// Has the catalogue record which of the proposed moves were [added](Self::add).
-    pub(super) fn mark(&self, seen: &Observation, proposals: &mut [Proposal]) {
+    /// Has the catalogue record which of the proposed moves are optional: those that were [added](Self::add), and all of the balance.
+    pub(super) fn mark(&self, seen: &Observation, proposals: &mut [Proposal], are_for_balance: bool) {
         for (command, _) in proposals {
             if let Command::MoveReplica { group, replica, place } = *command
                 && seen.without_optional_moves.is_empty()
-                && self.slowed.contains_key(&(group, place.1))
+                && (are_for_balance || self.slowed.contains_key(&(group, place.1)))
             {
                 *command = PlacementCommand::OptionalMove { group, replica, place }.into();
             }
@@ -60,17 +61,15 @@ impl OptionalMoves {
             }
             group.changes.moves.iter().any(|own| own.joining.disk == *disk)
         });
-        for (group, own) in catalogue.moves().filter(|(_, own)| own.is_optional) {
-            self.slowed.entry((group, own.joining.disk)).or_default();
-        }
     }
 
     pub(super) fn why_too_costly(&self, targets: &Targets<'_>, group: GroupId, to: DiskId) -> Option<&'static str> {
-        if *self.slowed.get(&(group, to))? >= SLOWING_MAX {
+        let slowed: Option<&Duration> = self.slowed.get(&(group, to));
+        if slowed.is_some_and(|time| *time >= SLOWING_MAX) {
             return Some("the move is optional, and slows the volume's writes");
         }
-        targets
-            .would_crowd_bin(to, 0)
+        let is_optional: bool = slowed.is_some() || targets.catalogue.is_optional_on(group, to);
+        (is_optional && targets.would_crowd_bin(to, 0))
             .then_some("the move is optional, and would take space from the bin")
     }
 }
