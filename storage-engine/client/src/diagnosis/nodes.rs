@@ -125,6 +125,13 @@ fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
             &format!("needs {shortfall} more memory for its block maps"),
         );
     }
+    if activity.pinned_bytes > 0 {
+        let pinned: ByteSize = ByteSize(activity.pinned_bytes);
+        add(
+            "BlocksLost",
+            &format!("is out of space for writes, and unreadable blocks keep {pinned} from being freed"),
+        );
+    }
     if let Some(ago) = crate::compat::unlisted_loss_s_ago(activity) {
         add(
             "BlocksLost",

@@ -37,6 +37,9 @@ pub struct SpaceStatus {
     pub capacity_blocks: u64,
     /// Blocks of payload that can be written before collection must give some back.
     pub free_blocks: u64,
+    /// Blocks of garbage that cannot be freed, because their segments have the unreadable last copy of a block. 0 unless writers wait
+    /// for space, or are about to.
+    pub pinned_blocks: u64,
     /// Replicas that cannot keep up because the disk is full.
     pub starved: u32,
     /// Bytes of memory that the leaves of the maps take.
@@ -62,6 +65,11 @@ impl SpaceStatus {
     /// Bytes in use.
     pub const fn used_bytes(&self) -> u64 {
         self.used_blocks() * BLOCK_BYTES
+    }
+
+    /// [`Self::pinned_blocks`] in bytes.
+    pub const fn pinned_bytes(&self) -> u64 {
+        self.pinned_blocks * BLOCK_BYTES
     }
 
     /// Bytes that the disk takes at most.

@@ -53,6 +53,7 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
             damaged_s_ago: harm.last_found.map(ago),
             lost_s_ago: harm.last_lost.map(ago),
             lists_lost_blocks: true,
+            pinned_bytes: stats.iter().map(|region| region.pinned_bytes).sum(),
             growth_bytes_per_s: space.growth(disk, now_s),
             space: if request.with_space {
                 space.samples(disk, now_s)

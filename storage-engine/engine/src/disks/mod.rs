@@ -110,6 +110,8 @@ pub struct DiskStats {
     pub segments_free: u64,
     /// Replicas that cannot keep up because the disk is full.
     pub starved: u64,
+    /// Bytes that writes need, and that unreadable blocks keep from being freed.
+    pub pinned_bytes: u64,
     /// Bytes of memory of the maps' leaves.
     pub map_bytes: u64,
     /// The size of the block map cache; 0 for no limit.

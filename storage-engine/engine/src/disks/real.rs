@@ -323,6 +323,7 @@ impl DiskThread for ReactorThread {
             capacity_bytes: space.capacity_bytes(),
             segments_free: u64::from(space.free),
             starved: u64::from(space.starved),
+            pinned_bytes: space.pinned_bytes(),
             map_bytes: space.map_bytes,
             map_bytes_max: read(&self.map_bytes_max),
             map_pages_read: space.map_pages_read,

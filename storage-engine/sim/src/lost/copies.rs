@@ -216,7 +216,7 @@ pub(super) fn collect(world: &mut World) {
     world.settle();
     let (version, node): (Version, usize) = ((0, world.model.volume()[&0]), world.members()[0]);
     for member in world.members() {
-        // An unreadable block would be waited for.
+        // An unreadable block would stay where it is.
         for offset in world.places(member, version) {
             world.cluster.nodes[member].disk.flip(offset);
         }

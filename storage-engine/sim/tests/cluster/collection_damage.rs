@@ -1,12 +1,12 @@
-//! Garbage collection beside corrupt and unreadable blocks: it has to go on, and must not replace a block whose read errors pass.
+//! Garbage collection beside corrupt and unreadable blocks: it has to go on, and must never replace an unreadable block.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest};
+use cairn_core::event::{Command, DamageCounts, DeviceId, ScrubRequest, SpaceStatus};
 use cairn_sim::cluster::{Cluster, SECOND};
 
 use crate::lost_blocks::{is_readable, on_small_disks, place, scrub, sole_replica, write};
@@ -53,10 +53,7 @@ fn an_unreadable_block_is_kept_for_as_long_as_no_write_needs_its_segment() {
 fn a_bad_block_in_every_segment_does_not_stop_collection() {
     const BLOCKS: u64 = 15_000;
     const STRIDE: u64 = 250;
-    // In the last case, five segments are wholly unreadable as well.
-    for (nodes, is_readable, unreadable_segments) in
-        [(1, true, 0), (1, false, 0), (3, true, 0), (3, false, 0), (1, false, 5)]
-    {
+    for (nodes, is_readable) in [(1, true), (3, true), (3, false)] {
         let (mut cluster, _, device) = on_small_disks(nodes, BLOCKS);
         let strides = || (0..BLOCKS).step_by(STRIDE as usize);
         strides().for_each(|first| write(&mut cluster, device, first..first + STRIDE));
@@ -67,7 +64,6 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
                 false => cluster.nodes[0].disk.spoil(place),
             }
         }
-        spoil_segments(&mut cluster, 2..2 + unreadable_segments);
         // A third of every segment at a time, so that each victim has much to move.
         let began: u64 = cluster.now;
         for (part, first) in (0..12).flat_map(|part| strides().map(move |first| (part % 3, first))) {
@@ -76,7 +72,7 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
             assert_eq!(
                 reply,
                 Some(Ok(BlockReply::Done)),
-                "{nodes} {is_readable} {unreadable_segments}: {}",
+                "{nodes} {is_readable}: {}",
                 cluster.describe_space()
             );
         }
@@ -91,6 +87,81 @@ fn a_bad_block_in_every_segment_does_not_stop_collection() {
         let kept: Vec<u64> = strides().map(|lba| place(&cluster, lba)).collect();
         assert_eq!(unreadable.filter(|place| !kept.contains(place)).count(), 0, "{nodes}");
     }
+}
+
+/// A sole replica of so many MiB fills its disk. The first block of each is never overwritten.
+const PINNED_MIBS: u64 = 59;
+
+fn pinning_blocks() -> impl Iterator<Item = u64> {
+    (0..PINNED_MIBS).map(|mib| mib * 256)
+}
+
+/// Overwrites all other blocks twice, a third of each MiB at a time. Returns the first reply that is no success.
+fn overwrite_the_rest(cluster: &mut Cluster, device: DeviceId) -> Option<Result<BlockReply, BlockError>> {
+    let parts = (0..6).flat_map(|part| pinning_blocks().map(move |first| first + 1 + part % 3 * 85));
+    let mut replies = parts.map(|first| {
+        let (offset, data): (u64, Bytes) = (first * BLOCK_BYTES, vec![6; 85 << 12].into());
+        let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(100));
+        reply.expect("a write neither succeeds nor fails")
+    });
+    replies.find(|reply| *reply != Ok(BlockReply::Done))
+}
+
+/// The first block of each of so many MiB is unreadable.
+fn with_pinned_segments(mibs: usize) -> (Cluster, DeviceId) {
+    let (mut cluster, _, device) = on_small_disks(1, PINNED_MIBS * 256);
+    pinning_blocks().for_each(|first| write(&mut cluster, device, first..first + 256));
+    for lba in pinning_blocks().take(mibs) {
+        let place: u64 = place(&cluster, lba);
+        cluster.nodes[0].disk.spoil(place);
+    }
+    (cluster, device)
+}
+
+fn filled_by_pinned_segments() -> (Cluster, DeviceId) {
+    let (mut cluster, device) = with_pinned_segments(usize::MAX);
+    assert_eq!(overwrite_the_rest(&mut cluster, device), Some(Err(BlockError::NoSpace)));
+    let space: SpaceStatus = cluster.space_of(0);
+    // The meta group, which deletes snapshots and volumes, may use half of the reserve.
+    assert!(
+        space.pinned_blocks > 0 && space.free + space.dead >= space.reserve / 2,
+        "{space:?}"
+    );
+    (cluster, device)
+}
+
+#[test]
+fn writes_fail_rather_than_replace_unreadable_last_copies() {
+    let (mut cluster, device) = filled_by_pinned_segments();
+    cluster.run(Duration::from_secs(3700));
+    assert_eq!(overwrite_the_rest(&mut cluster, device), Some(Err(BlockError::NoSpace)));
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(overwrite_the_rest(&mut cluster, device), None);
+    assert!(pinning_blocks().all(|lba| is_readable(&mut cluster, device, lba)));
+}
+
+#[test]
+fn a_trim_of_unreadable_blocks_frees_a_disk_that_they_have_filled() {
+    let (mut cluster, device) = filled_by_pinned_segments();
+    for lba in pinning_blocks() {
+        let (offset, length): (u64, u64) = (lba * BLOCK_BYTES, BLOCK_BYTES);
+        assert_eq!(
+            cluster.call(0, device, BlockOp::Trim { offset, length }),
+            Ok(BlockReply::Done)
+        );
+    }
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(overwrite_the_rest(&mut cluster, device), None);
+    assert_eq!(cluster.space_of(0).pinned_blocks, 0);
+}
+
+#[test]
+fn a_few_pinned_segments_do_not_stop_the_collection_of_others() {
+    let (mut cluster, device) = with_pinned_segments(3);
+    assert_eq!(overwrite_the_rest(&mut cluster, device), None);
+    cluster.nodes[0].disk.clear_unreadable();
+    assert!(pinning_blocks().all(|lba| is_readable(&mut cluster, device, lba)));
 }
 
 #[test]
@@ -158,7 +229,10 @@ impl Churn {
         };
         assert!((0..250).all(|_| churn.step(stall)));
         churn.cluster.nodes[0].disk.read_errors_percent = 100;
-        churn.until_stalled(stall, |_| {});
+        assert!(
+            (0..300).any(|_| !churn.step(stall)),
+            "no write had to wait for collection"
+        );
         churn
     }
 
@@ -170,14 +244,6 @@ impl Churn {
         });
         self.cold.end += u64::from(is_written);
         is_written
-    }
-
-    fn until_stalled(&mut self, stall: Duration, before_each_step: impl Fn(&mut Self)) {
-        let has_stalled: bool = (0..300).any(|_| {
-            before_each_step(self);
-            !self.step(stall)
-        });
-        assert!(has_stalled, "no write had to wait for collection");
     }
 
     /// From now on, only the cold blocks are unreadable.
@@ -203,72 +269,30 @@ impl Churn {
 }
 
 #[test]
-fn the_time_of_an_outage_does_not_count_against_blocks_that_come_back_last() {
-    for outage_s in [0, 3700] {
-        let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(50));
-        churn.cluster.run(Duration::from_secs(outage_s));
-        churn.spoil_cold_blocks();
-        churn.step(Duration::from_secs(25));
-        churn.end_errors_and_check();
-    }
-}
-
-#[test]
-fn an_outage_does_not_shorten_the_wait_for_later_read_errors() {
-    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(35));
-    churn.end_errors_and_check();
-    churn.cluster.run(Duration::from_secs(12));
-    churn.until_stalled(Duration::from_secs(20), Churn::spoil_cold_blocks);
-    churn.end_errors_and_check();
-}
-
-#[test]
-fn an_outage_whose_reads_fail_slowly_does_not_count_either() {
-    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(1));
+fn blocks_that_come_back_long_after_the_rest_of_the_drive_are_kept() {
+    let mut churn: Churn = Churn::stalled_by_outage(Duration::from_secs(50));
     churn.spoil_cold_blocks();
-    churn.step(Duration::from_secs(4));
-    churn.cluster.nodes[0].disk.read_errors_percent = 100;
-    for _ in 0..100 {
-        churn.cluster.nodes[0].reads_stalled_until = churn.cluster.now + SECOND * 3 / 10;
-        churn.cluster.run(Duration::from_micros(300_001));
-    }
-    churn.cluster.nodes[0].disk.read_errors_percent = 0;
-    churn.step(Duration::from_secs(8));
+    churn.step(Duration::from_secs(100));
     churn.end_errors_and_check();
 }
 
 #[test]
-fn wholly_unreadable_segments_are_kept_for_an_hour_and_then_collected() {
-    const BLOCKS: u64 = 15_104;
-    for (outage_s, comes_back) in [(120, true), (3700, false)] {
-        let (mut cluster, spec, mut device) = on_small_disks(1, BLOCKS);
-        let firsts = || (0..BLOCKS).step_by(256);
-        firsts().for_each(|first| write(&mut cluster, device, first..first + 256));
-        let places: Vec<u64> = firsts().map(|first| place(&cluster, first)).collect();
-        spoil_segments(&mut cluster, 2..16);
-        cluster.nodes[0].disk.is_out_of_spares = comes_back;
-        let is_spoiled = |place: &&u64| cluster.nodes[0].disk.read(**place, BLOCK_SIZE).is_err();
-        let spoiled: usize = places.iter().filter(is_spoiled).count();
-        // The first block of each MiB stays where it is.
-        let overwrite = |cluster: &mut Cluster| {
-            firsts().cycle().take(150).all(|first| {
-                let (offset, data): (u64, Bytes) = ((first + 1) * BLOCK_BYTES, vec![6; 255 << 12].into());
-                let reply = cluster.call_within(0, device, BlockOp::Write { offset, data }, Duration::from_secs(45));
-                reply == Some(Ok(BlockReply::Done))
-            })
-        };
-        assert!(!overwrite(&mut cluster), "collection does not need these segments");
-        cluster.run(Duration::from_secs(outage_s));
-        if comes_back {
-            cluster.nodes[0].disk.clear_unreadable();
-        }
-        assert!(overwrite(&mut cluster), "{}", cluster.describe_space());
-        cluster.crash(0);
-        cluster.start(0);
-        cluster.await_recovery();
-        assert_eq!(cluster.nodes[0].failure, None, "{outage_s}");
-        device = cluster.open(0, &spec);
-        let failing: usize = firsts().filter(|lba| !is_readable(&mut cluster, device, *lba)).count();
-        assert_eq!(failing, if comes_back { 0 } else { spoiled });
+fn wholly_unreadable_segments_are_kept_until_they_come_back() {
+    let (mut cluster, spec, device) = on_small_disks(1, PINNED_MIBS * 256);
+    pinning_blocks().for_each(|first| write(&mut cluster, device, first..first + 256));
+    spoil_segments(&mut cluster, 2..16);
+    cluster.nodes[0].disk.is_out_of_spares = true;
+    for pause_s in [3700, 0] {
+        assert_eq!(overwrite_the_rest(&mut cluster, device), Some(Err(BlockError::NoSpace)));
+        cluster.run(Duration::from_secs(pause_s));
     }
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(overwrite_the_rest(&mut cluster, device), None);
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.await_recovery();
+    assert_eq!(cluster.nodes[0].failure, None);
+    let device: DeviceId = cluster.open(0, &spec);
+    assert!(pinning_blocks().all(|lba| is_readable(&mut cluster, device, lba)));
 }

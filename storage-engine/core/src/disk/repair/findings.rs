@@ -2,8 +2,6 @@
 //!
 //! A repair knows a block by its place on the disk, and the list by its birth. Only the map knows both, and its leaf may be evicted.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
@@ -14,8 +12,6 @@ use crate::time::Timestamp;
 
 /// Findings that wait: the blocks of all repairs that can be under way.
 const WAITING_MAX: usize = 4096;
-/// Read errors of a cable, a controller or a hot drive end within this time, and leave the block intact.
-pub(crate) const READ_ERROR_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// What was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,24 +75,20 @@ impl DiskContext {
         self.repairs.known.lost(block);
     }
 
+    /// Whether no replica has supplied a corrupt block of the disk.
+    pub(crate) fn is_lost(&self, block: u64) -> bool {
+        self.repairs.known.is_lost(block)
+    }
+
     /// Whether a block of the disk is lost, and nothing is about to repair it.
     pub(crate) fn stays_lost(&self, block: u64) -> bool {
-        self.repairs.known.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
+        self.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
     }
 
     /// Whether a block of the disk has been failing for longer than members are waited for.
     pub(crate) fn has_long_failed(&self, block: u64) -> bool {
-        self.has_failed_for(block, TIMEOUT)
-    }
-
-    /// Whether it has been failing for longer than a read error takes to pass.
-    pub(crate) fn is_long_unreadable(&self, block: u64) -> bool {
-        self.has_failed_for(block, READ_ERROR_TIMEOUT)
-    }
-
-    fn has_failed_for(&self, block: u64, time: Duration) -> bool {
         let since: Option<Timestamp> = self.repairs.known.since(block);
-        since.is_some_and(|since| self.now.since(since) > time)
+        since.is_some_and(|since| self.now.since(since) > TIMEOUT)
     }
 
     /// Repairs a listed block with bytes from outside that match its checksum.

@@ -48,6 +48,10 @@ impl Unwritable {
     }
 }
 
+const fn is_repair_of(heal: &Heal, block: u64) -> bool {
+    heal.block == block && heal.owner.is_some()
+}
+
 impl DiskContext {
     /// Writes each of them once more, in case the fault has passed.
     pub(super) fn rewrite_unwritable(&mut self) {
@@ -63,12 +67,17 @@ impl DiskContext {
         }
     }
 
+    /// Whether [`Self::take_unwritable`] has the bytes of this block.
+    pub(crate) fn has_unwritable(&self, block: u64) -> bool {
+        self.repairs.unwritable.has(block) || self.repairs.healing.paused().any(|heal| is_repair_of(heal, block))
+    }
+
     /// The bytes of a single block whose sector has not taken them so far, for garbage collection to move.
     pub(crate) fn take_unwritable(&mut self, block: u64, crcs: &[u32]) -> Option<Bytes> {
         if crcs.len() != 1 {
             return None;
         }
-        let is_repair = |heal: &Heal| heal.block == block && heal.owner.is_some();
+        let is_repair = |heal: &Heal| is_repair_of(heal, block);
         let data: Bytes = match self.repairs.unwritable.blocks.remove(&block) {
             Some((_, kept)) => self
                 .memory

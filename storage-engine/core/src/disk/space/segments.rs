@@ -102,6 +102,8 @@ pub(crate) struct Segments {
     without_life: BTreeSet<u32>,
     dead: BTreeSet<u32>,
     quarantined: BTreeSet<u32>,
+    /// Those in which garbage collection has last met the unreadable last copy of a block.
+    pinned: BTreeSet<u32>,
     /// How many have the roles `Data`, `Cold` and `Index`.
     filled: [u32; 3],
     /// Which blocks are counted, as far as that is known.
@@ -120,6 +122,7 @@ impl Segments {
             without_life: BTreeSet::new(),
             dead: BTreeSet::new(),
             quarantined: BTreeSet::new(),
+            pinned: BTreeSet::new(),
             filled: [0; 3],
             live: None,
         }
@@ -192,6 +195,7 @@ impl Segments {
         for (count, counted) in self.filled.iter_mut().zip([Role::Data, Role::Cold, Role::Index]) {
             *count = *count + u32::from(role == counted) - u32::from(before == counted);
         }
+        self.pinned.remove(&segment);
         self.change(segment, |known| known.role = role);
     }
 
@@ -295,6 +299,23 @@ impl Segments {
     pub(crate) fn end_quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Data);
         self.quarantined.remove(&segment);
+    }
+
+    /// Whether an unreadable last copy of a block keeps the segment from being collected.
+    pub(crate) fn set_pinned(&mut self, segment: u32, is_pinned: bool) {
+        if is_pinned {
+            self.pinned.insert(segment);
+        } else {
+            self.pinned.remove(&segment);
+        }
+    }
+
+    /// The blocks of garbage in such segments.
+    pub(super) fn pinned_blocks(&self) -> u64 {
+        let live = self.pinned.iter().map(|segment| u64::from(self.live_in(*segment)));
+        live.filter(|live| *live > 0)
+            .map(|live| self.geometry.segment_blocks() - live)
+            .sum()
     }
 
     /// Its header is overwritten.

@@ -45,6 +45,11 @@ impl DiskContext {
             transfer_blocks: self.ledger.transfer_blocks(),
             capacity_blocks: capacity_blocks(geometry),
             free_blocks: self.log.free_blocks(),
+            pinned_blocks: if self.is_pressed() {
+                self.segments.pinned_blocks()
+            } else {
+                0
+            },
             starved: u32::try_from(self.tallies.starved_count()).unwrap_or(u32::MAX),
             map_bytes: self.pager.bytes() as u64,
             map_pages_read: self.pager.pages_read(),

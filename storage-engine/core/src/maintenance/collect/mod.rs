@@ -20,8 +20,8 @@
 //!
 //! # Moving a block
 //! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
-//!    If the repair finds it lost, its placeholder is moved the next time (`docs/internals/repair.md`, [`unfinished`]). If the sector does
-//!    not take the repair, the repair's bytes are.
+//!    If the repair finds it lost, its placeholder is moved the next time (`docs/internals/repair.md`), unless it is unreadable
+//!    ([`unfinished`]). If the sector does not take the repair, the repair's bytes are moved.
 //! 2. It is written durably to the cold head ([`heads`]) of its address zone ([`zones`]).
 //! 3. If the map still has the old location, a *moved* record is appended to the log, and the map gets the new location.
 //!
@@ -56,7 +56,6 @@
 mod backpressure;
 mod batches;
 mod chunk;
-mod control;
 mod headroom;
 mod heads;
 mod leaves;
@@ -73,6 +72,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 
 use crate::disk::space::live::LiveBlocks;
+use crate::disk::space::segments::Role;
 use crate::disk::{CollectionRead, DiskContext, ReadPurpose};
 use crate::event::{CollectionReport, DiskFault, IoId, Report};
 use crate::group::REPLY_ROOM_BLOCKS;
@@ -81,12 +81,11 @@ use crate::map::DiskRun;
 use crate::time::Timestamp;
 use backpressure::Backpressure;
 use batches::gathered_blocks_max;
-use control::{Control, Readable};
 use headroom::Headroom;
 use heads::{ColdHeads, Target};
 use leaves::Groups;
-use unfinished::{Choice, Obstacle, Unfinished};
-use victim::Victim;
+use unfinished::{Obstacle, Unfinished};
+use victim::{Damage, Mode, Victim};
 use zones::Zones;
 
 /// Chunks in flight at full speed, unless a database would wait behind them.
@@ -330,36 +329,31 @@ impl Collector {
                 self.heads.is_open(segment) || is_excluded(segment) || context.is_poor_victim(segment)
             })
         };
-        let available: usize = context.available_segments();
+        self.unfinished.update(context);
         let is_short: bool = self.unfinished.has_damaged()
-            && (available < context.ledger.reserve()
+            && (context.available_segments() < context.ledger.reserve()
                 || (context.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
-        let choice: Choice = self.unfinished.choose(context, is_short);
         let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
-        let segment: u32 = match choice {
-            Choice::Any if context.ledger.writers().is_streaming() => {
-                best(blocks, &|own| is_left_alone(own) || segments.is_draining(own))
-                    .or_else(|| best(blocks, &is_left_alone))
-            }
-            Choice::Any => best(blocks, &is_left_alone),
-            Choice::Retry(retry) => Some(retry),
-            Choice::Fitting(retry) => {
-                let spare: u64 = available.saturating_sub(context.ledger.collection_floor()) as u64;
-                let room: u64 = self.heads.left(segments) + spare * blocks;
-                best(room.saturating_sub(blocks / GAIN_PART), &is_left_alone).or(retry)
-            }
-            Choice::Wait => None,
-        }?;
-        let victim: Victim = Victim::segment(
-            segment,
-            segments.role(segment),
-            segments.blocks_of(segment),
-            segments.live_in(segment),
-        );
-        Some(match self.unfinished.begin_retry(segment, now, is_short) {
-            Some(patience) => victim.retried(patience, Control::new(context, segment)),
-            None => victim,
-        })
+        let chosen: Option<u32> = if is_short {
+            best(self.fitting_blocks(context), &is_left_alone).or_else(|| self.unfinished.due_retry(context))
+        } else if context.ledger.writers().is_streaming() {
+            best(blocks, &|own| is_left_alone(own) || segments.is_draining(own))
+                .or_else(|| best(blocks, &is_left_alone))
+        } else {
+            best(blocks, &is_left_alone)
+        };
+        let segment: u32 = chosen?;
+        let mode: Mode = if is_short { Mode::Trial } else { Mode::Usual };
+        let victim: Victim = Victim::segment(&context.segments, segment, mode);
+        Some(victim.probed(self.unfinished.begin(context, segment)))
+    }
+
+    /// The most live blocks of a victim for which collection has space, beside their names.
+    fn fitting_blocks(&self, context: &DiskContext) -> u64 {
+        let blocks: u64 = context.config.geometry.segment_blocks();
+        let floor: usize = context.ledger.collection_floor();
+        let spare: u64 = context.available_segments().saturating_sub(floor) as u64;
+        (self.heads.left(&context.segments) + spare * blocks).saturating_sub(blocks / GAIN_PART_BLOCKED)
     }
 
     /// A stretch of the victim, or some blocks of it, has come from the disk.
@@ -459,24 +453,36 @@ impl Collector {
         let Some(Victim {
             segment: Some(segment),
             garbage_bytes,
-            is_damaged,
+            mode,
+            damage,
             has_failed,
-            control,
+            has_missed,
             ..
         }) = self.victim.take()
         else {
             return;
         };
-        let is_empty: bool = context.segments.live_in(segment) == 0;
-        self.backpressure.note_gain(if is_empty { garbage_bytes } else { 0.0 });
-        if !is_empty {
-            let obstacle: Obstacle = match is_damaged {
+        let live: u64 = context.segments.live_in(segment).into();
+        // Read errors without a verdict, such as that of a probe, say nothing new.
+        if damage != Damage::Found || !has_failed {
+            context.segments.set_pinned(segment, damage == Damage::Pinning);
+        }
+        let has_passed: bool = mode == Mode::Trial && damage == Damage::None;
+        if has_passed
+            && (1..=self.fitting_blocks(context)).contains(&live)
+            && matches!(context.segments.role(segment), Role::Data | Role::Cold)
+        {
+            self.victim = Some(Victim::segment(&context.segments, segment, Mode::AfterTrial));
+            return;
+        }
+        self.backpressure.note_gain(if live == 0 { garbage_bytes } else { 0.0 });
+        if live > 0 {
+            let obstacle: Obstacle = match damage != Damage::None || has_passed {
                 true => Obstacle::Damage,
                 false if context.discarded.has_only_leaks() => Obstacle::Leak,
                 false => Obstacle::Other,
             };
-            let readable: Option<Readable> = control.as_ref().and_then(Control::result).filter(|_| has_failed);
-            return self.unfinished.note(context, segment, obstacle, readable);
+            return self.unfinished.note(context, segment, obstacle, has_missed);
         }
         context.report(Report::Collected(CollectionReport {
             segments: 1,

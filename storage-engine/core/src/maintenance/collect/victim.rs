@@ -22,14 +22,13 @@ use cairn_format::portion::RowContent;
 use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::batches::Batches;
-use super::control::{Control, Readable};
 use super::headroom::Headroom;
 use super::leaves::{Groups, Need};
-use super::unfinished::Patience;
+use super::unfinished::Probe;
 use super::zones::Zones;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::loss::Loss;
-use crate::disk::space::segments::Role;
+use crate::disk::space::segments::{Role, Segments};
 use crate::disk::{DiskContext, blocks_match};
 use crate::event::DiskFault;
 use crate::group::{Moving, Named};
@@ -52,12 +51,32 @@ enum Search {
     Done,
 }
 
+/// How a segment is collected. See [`super::unfinished`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Usual,
+    /// Collection is short. The live blocks are read and checked, and none is moved.
+    Trial,
+    /// Collection is short, and has found that it can move all of them.
+    AfterTrial,
+}
+
+/// The worst that was met among a victim's live blocks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Damage {
+    None,
+    /// A block cannot be moved yet.
+    Found,
+    /// A block is unreadable, and no replica has supplied it.
+    Pinning,
+}
+
 /// What is being moved: the live blocks of a segment, or blocks that are put in order.
 pub(super) struct Victim {
     /// `None` for blocks that are put in order: they are of many.
     pub(super) segment: Option<u32>,
     role: Role,
-    /// When it was chosen.
+    /// What it gains: its garbage when it was chosen, unless it is a trial.
     pub(super) garbage_bytes: f64,
     /// The disk's block that is looked at next.
     at: u64,
@@ -78,52 +97,63 @@ pub(super) struct Victim {
     /// Live blocks with their data: before they are sorted into zones, and after.
     taken: Vec<(Moving, Bytes)>,
     pub(super) batches: Batches,
-    pub(super) is_damaged: bool,
-    patience: Patience,
-    /// Only a retry has them.
-    pub(super) control: Option<Control>,
+    pub(super) damage: Damage,
+    pub(super) mode: Mode,
+    /// The blocks that a trial has found movable.
+    checked: u64,
+    /// Only a retry has one, until it is read.
+    probe: Option<Probe>,
+    /// That read has failed.
+    pub(super) has_missed: bool,
 }
 
 impl Victim {
     /// A segment that is to be emptied.
-    pub(super) fn segment(segment: u32, role: Role, blocks: Range<u64>, live_blocks: u32) -> Self {
+    pub(super) fn segment(segments: &Segments, segment: u32, mode: Mode) -> Self {
+        let blocks: Range<u64> = segments.blocks_of(segment);
+        let garbage: u64 = match mode {
+            Mode::Usual | Mode::AfterTrial => blocks.end - blocks.start - u64::from(segments.live_in(segment)),
+            Mode::Trial => 0,
+        };
         Self {
             segment: Some(segment),
-            role,
-            garbage_bytes: ((blocks.end - blocks.start - u64::from(live_blocks)) * BLOCK_BYTES) as f64,
+            role: segments.role(segment),
+            garbage_bytes: (garbage * BLOCK_BYTES) as f64,
             at: blocks.start,
-            chain: None,
             end: blocks.end,
             search: Search::Not,
-            named: VecDeque::new(),
-            wanted: VecDeque::new(),
-            stretches: Vec::new(),
-            has_failed: false,
-            reads_apart: false,
-            taken: Vec::new(),
-            batches: Batches::default(),
-            is_damaged: false,
-            patience: Patience::default(),
-            control: None,
+            mode,
+            ..Self::in_pieces(Vec::new())
         }
     }
 
-    /// A segment that is tried again, after its control reads.
-    pub(super) fn retried(self, patience: Patience, control: Control) -> Self {
-        Self {
-            patience,
-            control: Some(control),
-            ..self
-        }
+    /// The same, beginning with this probe.
+    pub(super) fn probed(self, probe: Option<Probe>) -> Self {
+        Self { probe, ..self }
     }
 
     /// Blocks of one volume that lie here and there, in the order of the disk. They are all there is to look at.
     pub(super) fn in_pieces(wanted: Vec<Moving>) -> Self {
         Self {
             segment: None,
+            role: Role::Cold,
+            garbage_bytes: 0.0,
+            at: 0,
+            end: 0,
+            chain: None,
             search: Search::Done,
+            named: VecDeque::new(),
             wanted: wanted.into(),
-            ..Self::segment(0, Role::Cold, 0..0, 0)
+            stretches: Vec::new(),
+            has_failed: false,
+            reads_apart: false,
+            taken: Vec::new(),
+            batches: Batches::default(),
+            damage: Damage::None,
+            mode: Mode::Usual,
+            checked: 0,
+            probe: None,
+            has_missed: false,
         }
     }
 
@@ -171,9 +201,7 @@ impl Victim {
 
     /// Whether [`Self::next_reads`] has any.
     pub(super) fn has_reads(&self, context: &DiskContext) -> bool {
-        self.control.as_ref().and_then(Control::next_block).is_some()
-            || !self.wanted.is_empty()
-            || self.has_stretch(context)
+        self.probe.is_some() || !self.wanted.is_empty() || self.has_stretch(context)
     }
 
     fn has_stretch(&self, context: &DiskContext) -> bool {
@@ -185,8 +213,8 @@ impl Victim {
 
     /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
     pub(super) fn next_reads(&mut self, context: &DiskContext) -> Vec<DiskRun> {
-        if let Some(block) = self.control.as_ref().and_then(Control::next_block) {
-            return vec![DiskRun::new(block, 1)];
+        if let Some(probe) = self.probe {
+            return vec![DiskRun::new(probe.block, 1)];
         }
         let blocks_max = Headroom::of(context).read_blocks_max();
         if self.wanted.is_empty() {
@@ -229,10 +257,10 @@ impl Victim {
         block: u64,
         result: Result<Bytes, DiskFault>,
     ) {
-        if let Some(control) = self.control.as_mut().filter(|control| control.result().is_none()) {
-            control.note_read(result.is_ok());
-            if self.patience.is_probe && control.result().is_some_and(|readable| readable != Readable::Segment) {
-                (self.at, self.search, self.is_damaged, self.has_failed) = (self.end, Search::Done, true, true);
+        if let Some(probe) = self.probe.take() {
+            self.has_missed = result.is_err();
+            if probe.is_decisive && self.has_missed {
+                (self.at, self.search, self.damage, self.has_failed) = (self.end, Search::Done, Damage::Found, true);
             }
             return;
         }
@@ -449,12 +477,16 @@ impl Victim {
         }
         self.stretches.clear();
         for item in self.taken.drain(..) {
-            self.batches.push(zones.of(item.0.group, item.0.lba), item);
+            if self.mode == Mode::Trial {
+                self.checked += item.0.blocks();
+            } else {
+                self.batches.push(zones.of(item.0.group, item.0.lba), item);
+            }
         }
     }
 
-    /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A block that
-    /// has turned out to be lost is replaced by its placeholder then, but only for the sake of its segment.
+    /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A lost block
+    /// with wrong bytes is replaced by its placeholder then, but only for the sake of its segment. An unreadable one never is.
     fn repair(&mut self, context: &mut DiskContext, groups: &Groups, moving: Moving, data: Option<Bytes>) {
         if !moving.is_from_map {
             return self.named.push_back(Named {
@@ -462,26 +494,24 @@ impl Victim {
                 ..moving.named()
             });
         }
+        if self.mode == Mode::Trial && context.has_unwritable(moving.from) {
+            self.checked += moving.blocks();
+            return;
+        }
         if let Some(data) = context.take_unwritable(moving.from, &moving.crcs) {
             return self.taken.push((moving, data));
         }
         let replica = groups.get(&moving.group);
         let Some((group, source)) = replica.and_then(|group| Some((group, group.source_of(moving.lba)?))) else {
-            self.is_damaged = true;
+            self.damage = self.damage.max(Damage::Found);
             return;
         };
         let is_replaced: bool = data.as_ref().is_some_and(|data| is_placeholder(data, moving.crcs[0]));
         if is_replaced {
             context.note_placeholder(moving.group, moving.from);
         }
-        let is_in_the_way: bool = match (&data, self.control.as_ref().and_then(Control::result)) {
-            (Some(_), _) => self.patience.is_short || (self.segment.is_some() && context.has_long_failed(moving.from)),
-            (None, None | Some(Readable::Nothing)) => false,
-            (None, Some(Readable::Segment | Readable::OnlyElsewhere)) => {
-                self.patience.has_bad_sectors
-                    || (self.patience.has_failed_long && context.is_long_unreadable(moving.from))
-            }
-        };
+        let is_in_the_way: bool = data.is_some()
+            && (self.mode != Mode::Usual || (self.segment.is_some() && context.has_long_failed(moving.from)));
         let may_replace: bool = source == RepairSource::Volume && (is_replaced || is_in_the_way);
         if may_replace && context.stays_lost(moving.from) && !mutated!(context.seeded, LossPinsSegment) {
             let data: Bytes = placeholder(moving.crcs[0]);
@@ -493,7 +523,10 @@ impl Victim {
                 data,
             ));
         }
-        self.is_damaged = true;
+        let is_pinning: bool = data.is_none() && context.is_lost(moving.from);
+        self.damage = self
+            .damage
+            .max(if is_pinning { Damage::Pinning } else { Damage::Found });
         let loss = Loss {
             group: moving.group,
             at: if matches!(source, RepairSource::Volume) {
@@ -518,8 +551,9 @@ impl Victim {
             Search::From(number, from) => (number, from),
             Search::Not => {
                 // What a map that was given up named may be counted still.
-                let is_known: bool = context.segments.live_in(segment) == 0 || !context.discarded.is_settled();
-                if self.is_damaged || is_known {
+                let is_known: bool =
+                    u64::from(context.segments.live_in(segment)) <= self.checked || !context.discarded.is_settled();
+                if self.damage != Damage::None || is_known {
                     self.search = Search::Done;
                     return true;
                 }
