@@ -47,6 +47,8 @@ pub const LEAF_BYTES: usize = 36;
 const VOUCHES: (u32, u32) = (u32::MAX, 0);
 /// Precedes the [freed](Table::freed) ranges, which stand after the free ones. Earlier releases take them for free ones, which they are.
 const FREED: (u32, u32) = (u32::MAX - 2, 0);
+/// Follows the [suspects](Table::suspects), which stand before the free ranges as ranges of length 0. Earlier releases pass over them.
+const SUSPECTS: (u32, u32) = (u32::MAX - 3, 0);
 /// Frames that were under way at most when a table was begun that does not vouch.
 const EARLIER_WINDOW_FRAMES: u64 = 2;
 
@@ -69,6 +71,8 @@ pub struct Table {
     pub free: Vec<(u32, u32)>,
     /// Those among them that could not be taken yet while the checkpoint was written. Earlier releases do not say.
     pub freed: Vec<(u32, u32)>,
+    /// The free segments in which a sector has failed, and that have not been overwritten and read back since.
+    pub suspects: Vec<u32>,
     /// The sequence of the first frame that was composed later: moves that older ones record are contained.
     pub next_sequence: u64,
     /// All older frames were durable before the anchor was written. Earlier releases did not wait for them.
@@ -259,7 +263,9 @@ impl Table {
         let as_ranges: Option<&Counts> = self.counts.as_ref().filter(|_| self.directory.is_none());
         let counts_bytes: usize = as_ranges.map_or(0, Counts::encoded_bytes);
         let marker: &[(u32, u32)] = if self.freed.is_empty() { &[] } else { &[FREED] };
-        let free: Vec<(u32, u32)> = [&self.free, marker, &self.freed].concat();
+        let mut free: Vec<(u32, u32)> = self.suspects.iter().map(|segment| (*segment, 0)).collect();
+        free.extend((!self.suspects.is_empty()).then_some(SUSPECTS));
+        free.extend([&self.free, marker, &self.freed].concat());
         put_count(
             buffer,
             free.len() + counts_bytes / RANGE_BYTES + usize::from(self.vouches),
@@ -336,6 +342,7 @@ impl Table {
             Some(_) => (None, Counts::take_from(&mut free)),
             None => (Some(Directory::take(reader)?), Counts::take(reader)?),
         };
+        let suspects: Vec<u32> = take_suspects(&mut free);
         let marker: Option<usize> = free
             .iter()
             .position(|range| *range == FREED)
@@ -352,10 +359,22 @@ impl Table {
             directory,
             counts,
             free,
+            suspects,
             next_sequence,
             vouches,
         })
     }
+}
+
+/// Removes the suspects and their marker from the start of the free ranges.
+fn take_suspects(ranges: &mut Vec<(u32, u32)>) -> Vec<u32> {
+    let mut empty = ranges.iter().take_while(|(_, count)| *count == 0);
+    let Some(marker @ 1..) = empty.position(|range| *range == SUSPECTS) else {
+        return Vec::new();
+    };
+    let suspects: Vec<u32> = ranges[..marker].iter().map(|(segment, _)| *segment).collect();
+    ranges.drain(..=marker);
+    suspects
 }
 
 /// The lists that the flags announce.

@@ -370,6 +370,7 @@ impl DiskContext {
             released(&blocks);
             self.log.release(freed);
             self.note_freed(segment);
+            self.exchange_free_suspect();
         }
     }
 

@@ -160,6 +160,11 @@ impl Checkpoints {
         if let Some(under) = &mut self.under {
             under.step(context, replicas.groups, &mut self.index);
         }
+        self.set_aside(context);
+    }
+
+    /// Tells the ledger how many free segments the checkpoint in progress, or else the next one, needs.
+    pub(crate) fn set_aside(&mut self, context: &mut DiskContext) {
         self.index.reservation.set_aside(context, &self.index.head);
     }
 

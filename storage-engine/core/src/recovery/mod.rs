@@ -53,6 +53,8 @@ struct Reading {
     uses: Vec<Option<SegmentUse>>,
     /// [`Loaded::segment_count`].
     segment_count: usize,
+    /// The segments that it lists as free, and as having a bad sector.
+    suspects: Vec<u32>,
     replay: Replay,
     /// Leaves that the replay waits for.
     leaves: BTreeMap<IoId, PageRead>,
@@ -185,7 +187,7 @@ impl Recovering {
         let log = log_from(config, seeded, tail);
         let mut context = DiskContext::new(config.clone(), seeded, log, footprint, now, self.io);
         (context.checkpointed, context.lost) = (checkpointed, reading.lost_blocks);
-        context.recall_suspects(reading.segment_count);
+        recall_suspects(&mut context, &mut checkpoints, reading.segment_count, &reading.suspects);
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,
@@ -248,6 +250,7 @@ impl Reading {
             origin,
             uses,
             segment_count: loaded.segment_count,
+            suspects: loaded.table.suspects,
             replay,
             leaves: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -296,6 +299,15 @@ impl Reading {
         let io = numbers.next();
         self.leaves.insert(io, page);
         reads.push(LogRead { io, offset, length });
+    }
+}
+
+/// Finds the segments with bad sectors again. The `free` ones are withdrawn, as far as the next checkpoint can do without them.
+fn recall_suspects(context: &mut DiskContext, checkpoints: &mut Checkpoints, segment_count: usize, free: &[u32]) {
+    context.recall_suspects(segment_count);
+    for segment in free {
+        checkpoints.set_aside(context);
+        context.recall_free_suspect(*segment);
     }
 }
 

@@ -510,6 +510,7 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
                 dropped,
                 leaves,
                 freed: free.iter().copied().skip(3).collect(),
+                suspects: free.iter().skip(2).map(|(first, _)| first >> 1).collect(),
                 directory: None,
                 free,
                 next_sequence,

@@ -21,6 +21,14 @@ fn spoil_segment_ends(cluster: &mut Cluster) {
     ends.for_each(|offset| cluster.nodes[0].disk.spoil(offset));
 }
 
+/// Each gets a sector that keeps no write.
+fn spoil_twenty_segments(cluster: &mut Cluster) {
+    let geometry = cluster.nodes[0].config.geometry;
+    let places = (10..30).map(|segment| geometry.segment_end(segment) - 300 * BLOCK_BYTES);
+    places.for_each(|offset| cluster.nodes[0].disk.spoil(offset));
+    cluster.nodes[0].disk.is_out_of_spares = true;
+}
+
 /// Starts the node, whose first block must be readable.
 fn restart(cluster: &mut Cluster, spec: &GroupSpec) -> DeviceId {
     cluster.start(0);
@@ -98,14 +106,8 @@ fn bad_sectors_under_garbage_are_remembered_until_their_segments_are_free() {
 fn writes_to_a_sole_replica_fail_rather_than_go_to_quarantined_segments() {
     const BLOCKS: u64 = 15_104;
     let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
-    let geometry = cluster.nodes[0].config.geometry;
     // The other segments cannot hold the volume.
-    for segment in 10..30 {
-        cluster.nodes[0]
-            .disk
-            .spoil(geometry.segment_end(segment) - 300 * BLOCK_BYTES);
-    }
-    cluster.nodes[0].disk.is_out_of_spares = true;
+    spoil_twenty_segments(&mut cluster);
     run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s: FAST });
     assert_eq!(cluster.space_of(0).dead, 20);
     let mut rng: Rng = Rng::new(1);
@@ -277,17 +279,10 @@ fn crashes_in_any_state_of_a_quarantine_lose_nothing() {
 }
 
 /// A lifted quarantine takes no segment for an hour, as one does on a disk that is down to its last free segments.
-#[test]
-fn a_bad_segment_that_cannot_be_quarantined_is_not_reused_beside_a_sole_replica() {
+fn withholding_bad_segments() -> Cluster {
     const BLOCKS: u64 = 15_104;
     let (mut cluster, _, device) = on_small_disks(3, BLOCKS);
-    let geometry = cluster.nodes[0].config.geometry;
-    for segment in 10..30 {
-        cluster.nodes[0]
-            .disk
-            .spoil(geometry.segment_end(segment) - 300 * BLOCK_BYTES);
-    }
-    cluster.nodes[0].disk.is_out_of_spares = true;
+    spoil_twenty_segments(&mut cluster);
     let scan: ScrubRequest = ScrubRequest::BeginSurface { bytes_per_s: FAST };
     run_pass(&mut cluster, 0, scan);
     assert_eq!(cluster.space_of(0).dead, 20);
@@ -302,6 +297,25 @@ fn a_bad_segment_that_cannot_be_quarantined_is_not_reused_beside_a_sole_replica(
     cluster.command(0, Command::Scrub(scan)).unwrap();
     cluster.run(Duration::from_secs(400));
     assert!(cluster.space_of(0).dead >= 10, "{}", cluster.describe_space());
+    cluster
+}
+
+#[test]
+fn a_start_remembers_the_bad_segments_that_were_withheld() {
+    let mut cluster: Cluster = withholding_bad_segments();
+    cluster.crash(0);
+    // The start itself must not meet one.
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.start(0);
+    cluster.await_recovery();
+    spoil_twenty_segments(&mut cluster);
+    cluster.run(Duration::from_secs(20));
+    assert!(cluster.space_of(0).dead >= 8, "{}", cluster.describe_space());
+}
+
+#[test]
+fn a_bad_segment_that_cannot_be_quarantined_is_not_reused_beside_a_sole_replica() {
+    let mut cluster: Cluster = withholding_bad_segments();
     cluster.nodes[0].disk.is_out_of_spares = false;
     cluster.run(Duration::from_secs(15));
     assert!(cluster.space_of(0).dead < 10, "{}", cluster.describe_space());

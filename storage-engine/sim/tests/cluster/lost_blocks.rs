@@ -270,7 +270,7 @@ fn a_scrub_repairs_the_commands_of_the_meta_group() {
 }
 
 #[test]
-fn a_bad_sector_in_the_last_free_segments_fails_the_scrub_and_not_the_disk() {
+fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_later() {
     const BLOCKS: u64 = 15_104;
     let (mut cluster, _, device) = on_small_disks(1, BLOCKS);
     let firsts = || (0..BLOCKS).step_by(256);
@@ -299,12 +299,24 @@ fn a_bad_sector_in_the_last_free_segments_fails_the_scrub_and_not_the_disk() {
     }
     let lost: u64 = firsts().count() as u64;
     let damage: DamageCounts = scrub(&mut cluster, 0);
+    // A checkpoint may free a segment meanwhile, for which a bad one is exchanged.
+    assert!([lost, lost + 1].contains(&damage.unrepairable), "{damage:?}");
+    assert_eq!(cluster.nodes[0].is_startable, Some(true));
+    let bytes_per_s: Option<u64> = Some(1 << 30);
+    run_pass(&mut cluster, 0, ScrubRequest::BeginSurface { bytes_per_s });
+    let (offset, length): (u64, u64) = (0, BLOCKS * BLOCK_BYTES);
     assert_eq!(
-        (damage.unrepairable, cluster.nodes[0].is_startable),
-        (lost + 1, Some(true)),
-        "{}",
-        cluster.describe_space()
+        cluster.call(0, device, BlockOp::Trim { offset, length }),
+        Ok(BlockReply::Done)
     );
+    cluster.run(Duration::from_secs(20));
+    let is_bad = |segment: &u32| {
+        let last: u64 = geometry.segment_end(*segment) - BLOCK_BYTES;
+        cluster.nodes[0].disk.read(last, BLOCK_SIZE).is_err()
+    };
+    // The open segments of checkpoints and of collection may be left.
+    let bad: Vec<u32> = (0..geometry.segment_count).filter(is_bad).collect();
+    assert!(bad.len() <= 2, "{bad:?}");
 }
 
 #[test]

@@ -19,6 +19,13 @@
 //! A start does not need the header of a segment that the log is not in. So a segment that is not free, and has no header, has either
 //! lost it to a fault, or was marked as a suspect by [`DiskContext::mark_suspects`] or by the zeros before its quarantine. A start suspects
 //! all of them. Checkpoints that spare a start the headers store which are missing.
+//!
+//! A free segment needs no header, and a dead one is listed as free. So checkpoints name those of them that have yet to be cleared, and a
+//! start takes them out of the free ones again. It leaves only what the log and the next checkpoint need.
+//!
+//! # Suspects in the reserve
+//! The last free segments are promised, so a suspect among them cannot simply be withdrawn. It is exchanged for the next segment that
+//! becomes free, which leaves their number as it was.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,6 +35,7 @@ use bytes::Bytes;
 use cairn_api::units::BLOCK_SIZE;
 
 use super::heal::{Heal, REWRITES_MAX};
+use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::DiskContext;
 use crate::disk::space::segments::Role;
 use crate::time::Timestamp;
@@ -80,13 +88,51 @@ impl DiskContext {
         self.repairs.clearing.suspects.contains(&segment)
     }
 
-    /// Whether one is among the free segments, which could not spare it.
-    pub(crate) fn has_free_suspect(&self) -> bool {
-        self.repairs
-            .clearing
-            .suspects
-            .iter()
-            .any(|segment| self.log.is_free(*segment))
+    /// One that is among the free segments, which could not spare it.
+    pub(crate) fn free_suspect(&self) -> Option<u32> {
+        let mut suspects = self.repairs.clearing.suspects.iter().copied();
+        suspects.find(|segment| self.log.is_free(*segment))
+    }
+
+    /// Makes a segment dead, if it is free and more than `floor` are.
+    pub(crate) fn retire_free(&mut self, segment: u32, floor: usize) {
+        if let Some(free) = self.log.withdraw(segment, floor) {
+            self.segments.use_for(free, Role::Free, 0);
+            self.retire_segment(segment);
+        }
+    }
+
+    fn retire_if_spare(&mut self, segment: u32) {
+        if self.can_spare_segment() {
+            self.retire_free(segment, LOG_SEGMENTS_MIN);
+        }
+    }
+
+    /// A segment has just become free, and takes the place of a free suspect.
+    pub(crate) fn exchange_free_suspect(&mut self) {
+        if let Some(suspect) = self.free_suspect() {
+            self.retire_if_spare(suspect);
+        }
+    }
+
+    /// The segments that a start must not take for sound. One whose first zeros are under way counts only on a disk that is short of
+    /// space: elsewhere it is quarantined if they fail, with a checkpoint of its own.
+    pub(crate) fn uncleared_segments(&self) -> BTreeSet<u32> {
+        let clearing: &Clearing = &self.repairs.clearing;
+        let is_uncleared = |segment: &u32| {
+            let blocks: Range<u64> = self.segments.blocks_of(*segment);
+            (self.is_pressed() && self.repairs.healing.is_about(&blocks)) || clearing.has_failed(blocks)
+        };
+        let dead = self.segments.dead().filter(is_uncleared);
+        dead.chain(clearing.suspects.iter().copied()).collect()
+    }
+
+    /// At a start, when no free segment is promised to a write: the last checkpoint has named this one as uncleared.
+    pub(crate) fn recall_free_suspect(&mut self, segment: u32) {
+        if self.log.is_free(segment) {
+            self.repairs.clearing.suspects.insert(segment);
+            self.retire_if_spare(segment);
+        }
     }
 
     /// Whether garbage collection would spend its last free segments on this one, and probably get nothing back.
@@ -191,6 +237,10 @@ impl DiskContext {
                         .is_none()
                 {
                     tracing::error!(disk = %self.config.disk, segment, disk_block = heal.block, "a segment is quarantined, and writes may fail for lack of it: replace the disk");
+                    // If there is no space for a checkpoint, the last one has named the segment already.
+                    if self.can_spare_segment() {
+                        self.checkpointed.request();
+                    }
                 }
                 self.repairs.healing.pause(heal, self.now);
             }

@@ -258,7 +258,7 @@ impl Scrub {
                     self.end(context, Fitness::NotRewritten, stopped);
                 }
                 true if pass.rounds >= ROUNDS_MAX => self.end(context, Fitness::Unreadable, stopped),
-                false if !pass.repeats && pass.scans_surface && context.has_free_suspect() => {
+                false if !pass.repeats && pass.scans_surface && context.free_suspect().is_some() => {
                     self.end(context, Fitness::NotRewritten, stopped);
                 }
                 false if !pass.repeats => self.end(context, Fitness::Fit, stopped),

@@ -134,7 +134,10 @@ impl SurfaceScan {
     pub(super) fn end(self, context: &mut DiskContext) -> u64 {
         for &segment in &self.suspects {
             if context.is_suspect(segment) {
-                retire_if_free(context, segment);
+                if !retire_if_free(context, segment) && context.log.is_free(segment) {
+                    // So that a start knows it.
+                    context.checkpointed.request();
+                }
                 context.header_damaged(context.config.geometry.segment_offset(segment));
             }
         }

@@ -212,10 +212,7 @@ fn replace(context: &mut DiskContext, offset: u64, fault: &DiskFault) {
 
 /// Returns whether the segment is retired. The last free ones are promised to others.
 pub(super) fn retire_if_free(context: &mut DiskContext, segment: u32) -> bool {
-    if let Some(free) = context.log.withdraw(segment, context.ledger.reserve() + 1) {
-        context.segments.use_for(free, Role::Free, 0);
-        context.retire_segment(segment);
-    }
+    context.retire_free(segment, context.ledger.reserve() + 1);
     matches!(context.segments.role(segment), Role::Dead(_))
 }
 

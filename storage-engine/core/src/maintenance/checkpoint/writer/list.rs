@@ -120,6 +120,8 @@ impl Writer {
                 .filter_map(|(segment, is_free)| is_free.then_some(segment)),
         );
         self.table.freed = ranges(self.unused.union(&self.dead).copied());
+        let is_free = |segment: &u32| self.is_free.get(*segment as usize) == Some(&true);
+        self.table.suspects = context.uncleared_segments().into_iter().filter(is_free).collect();
         self.table.directory.clone_from(&index.sweep.directory);
         let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
         for run in self
