@@ -78,6 +78,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
             progress::during(path, |_| {
                 example::follow(path, |page| {
                     page.relocate(PUBLISHED, &installation::chart().display().to_string());
+                    page.relocate(" --version VERSION", "");
                     script(page, &cluster)
                 })
             })
