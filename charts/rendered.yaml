@@ -1018,11 +1018,13 @@ spec:
   storageCapacity: false
   volumeLifecycleModes: [Persistent]
 ---
-# Source: cairn/templates/operator/pod-status.yaml
+# Source: cairn/templates/operator/guards.yaml
+# The eviction API ignores the PodDisruptionBudget of a pod that is pending or has ended. The operator deletes such a guard pod once its
+# node's drain is approved, so one that exists must not be evicted.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: cairn-pod-status
+  name: cairn-guards
   labels:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
@@ -1030,56 +1032,28 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
-  failurePolicy: Fail
+  paramKind: {apiVersion: v1, kind: Pod}
   matchConstraints:
     namespaceSelector:
       matchLabels: {kubernetes.io/metadata.name: "cairn-system"}
     resourceRules:
-      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [pods/status]}
-  variables:
-    # Such a user can replace the pod's image, and so gains nothing from its status.
-    - name: mayPatchPod
-      expression: authorizer.group('').resource('pods').namespace(request.namespace).name(request.name).check('patch').allowed()
-    # Kubelets that share one identity cannot be told apart.
-    - name: isItsKubelet
-      expression: >-
-        request.userInfo.username.startsWith('system:node:')
-        ? request.userInfo.username == 'system:node:' + oldObject.spec.?nodeName.orValue('')
-        : 'system:nodes' in request.userInfo.?groups.orValue([])
-    - name: reported
-      expression: >-
-        [object.?status.?hostIP.orValue(''), object.?status.?podIP.orValue('')] +
-        object.?status.?podIPs.orValue([]).map(one, one.ip) +
-        object.?status.?initContainerStatuses.orValue([]).map(one, one.name + ':' + one.?state.?terminated.?message.orValue(''))
-    - name: reportedBefore
-      expression: >-
-        [oldObject.?status.?hostIP.orValue(''), oldObject.?status.?podIP.orValue('')] +
-        oldObject.?status.?podIPs.orValue([]).map(one, one.ip) +
-        oldObject.?status.?initContainerStatuses.orValue([]).map(one, one.name + ':' + one.?state.?terminated.?message.orValue(''))
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods/eviction]}
+  matchConditions:
+    - {name: guard, expression: "request.name.startsWith('cairn-guard-')"}
   validations:
     - expression: >-
-        variables.isItsKubelet || oldObject.metadata.?labels[?'app.kubernetes.io/name'].orValue('') != 'cairn' ||
-        variables.reported == variables.reportedBefore || variables.mayPatchPod
-      message: only the kubelet of its node may report the addresses and the certificate request of a Cairn pod
-      reason: Forbidden
-    - expression: >-
-        [object.metadata.?annotations.orValue({}), oldObject.metadata.?annotations.orValue({})].all(keys, keys.all(key,
-        !(key.startsWith('cairn.storage/') || key.startsWith('app.kubernetes.io/')) ||
-        object.metadata.?annotations[?key] == oldObject.metadata.?annotations[?key])) || variables.mayPatchPod
-      message: the annotations that Cairn relies on cannot be changed through a pod's status
-      reason: Forbidden
-    - expression: >-
-        [object.metadata.?labels.orValue({}), oldObject.metadata.?labels.orValue({})].all(keys, keys.all(key,
-        !(key.startsWith('cairn.storage/') || key.startsWith('app.kubernetes.io/')) ||
-        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key])) || variables.mayPatchPod
-      message: the labels that Cairn relies on cannot be changed through a pod's status
+        params.metadata.name != request.name || has(params.metadata.deletionTimestamp) ||
+        !(params.?status.?phase.orValue('Pending') in ['Pending', 'Succeeded', 'Failed'])
+      message: >-
+        this guard pod is not running, and Cairn has not approved the drain of its node: leave the node cordoned, and repeat
+        the drain when its StorageNode has the condition MayLeave
       reason: Forbidden
 ---
-# Source: cairn/templates/operator/pod-status.yaml
+# Source: cairn/templates/operator/guards.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: cairn-pod-status
+  name: cairn-guards
   labels:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
@@ -1087,5 +1061,10 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
-  policyName: cairn-pod-status
+  policyName: cairn-guards
   validationActions: [Deny]
+  paramRef:
+    namespace: "cairn-system"
+    selector:
+      matchLabels: {app.kubernetes.io/name: cairn, app.kubernetes.io/component: guard}
+    parameterNotFoundAction: Allow

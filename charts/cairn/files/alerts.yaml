@@ -156,7 +156,7 @@ groups:
         expr: "max by (node) (cairn_node_unguarded) > 0"
         for: "5m"
         labels: {"severity":"warning"}
-        annotations: {"description":"Node {{ $labels.node }}. `cairn runbook GuardNotRunning` says what to do.","summary":"A node with replicas has no running guard pod, so nothing blocks its drain."}
+        annotations: {"description":"Node {{ $labels.node }}. `cairn runbook GuardNotRunning` says what to do.","summary":"A node with replicas has no running guard pod, so its drain fails or is not blocked."}
       - alert: "CairnNodesExpire"
         expr: "max by (node) (cairn_node_expires) > 0"
         for: "15m"

@@ -2,7 +2,9 @@
 //!
 //! - The PDB uses `minAvailable`, because `maxUnavailable` needs an owner with a scale subresource.
 //! - The pod is not recreated on a node whose drain is approved, or the drain would never finish.
-//! - A pod that has ended, as after a graceful node shutdown, is replaced: evictions ignore its PDB.
+//! - Evictions ignore the PDB of a pod that is pending or has ended, so the chart's admission policy `cairn-guards` refuses them. The
+//!   policy knows no approvals: such a pod is deleted here once its node may go.
+//! - A pod that has ended, as after a graceful node shutdown, is replaced.
 //! - An open PDB lets a pod go that is not ready. Otherwise Kubernetes wants an allowed disruption for it, and there is none.
 
 use std::collections::BTreeMap;
@@ -65,6 +67,9 @@ pub(super) async fn apply(
             context
                 .apply::<PodDisruptionBudget>(MANAGER, &budget(maker, &node.name, is_open))
                 .await?;
+        }
+        if is_guarded && is_open && matches!(node.guard, Phase::Pending | Phase::Ended) {
+            idle::delete::<Pod>(context, &name).await?;
         }
         if !is_guarded && (node.guard != Phase::Absent || node.budget.is_some()) {
             remove(context, &node.name).await?;

@@ -107,7 +107,7 @@ impl Risks {
                 "GuardNotRunning",
                 &self.unguarded,
                 "no guard pod runs on",
-                ", so nothing blocks a drain: see the pod's events, or the operator's log if there is no pod",
+                ", and a drain is not blocked where there is none at all: see the pod's events, or the operator's log",
             ),
             (
                 "NodesExpire",

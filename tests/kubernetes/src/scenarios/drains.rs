@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::progress;
+use serde_json::{Value, json};
 
 use super::installation::{self, NAMESPACE};
 use super::node_pool::NodePool;
 use super::recorders::Recorders;
-use super::typing::{await_fields, patiently, typed};
+use super::typing::{apply, await_fields, patiently, typed};
 use super::{alerts, faults, nodes, shutdown};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -25,6 +26,9 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
     pool.grow(1)?;
     progress::during("a guard that cannot be made is reported", |_| {
         refuse_guard(pool, &old[0])
+    })?;
+    progress::during("a pending guard is not evicted", |_| {
+        keep_pending_guard(pool.cluster, &old[0])
     })?;
     progress::during("three nodes cordoned, and the last one drained", |_| {
         drain_last(pool, &old)?;
@@ -55,6 +59,28 @@ fn refuse_guard(pool: &NodePool<'_>, node: &str) -> Result<()> {
     alerts::await_firing(pool.cluster, "GuardNotRunning")?;
     own("delete quota no-pods")?;
     pool.await_protection("NoKnownRisk")
+}
+
+/// The pod names no node in an annotation, so the operator leaves it alone.
+fn keep_pending_guard(cluster: &Cluster, node: &str) -> Result<()> {
+    let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {
+        "name": "cairn-guard-pending", "namespace": NAMESPACE,
+        "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "guard", "test": "pending"},
+    }, "spec": {
+        "nodeName": node,
+        "containers": [{"name": "guard", "image": "missing", "imagePullPolicy": "Never"}],
+    }});
+    apply(cluster, "pending", &pod.to_string())?;
+    patiently("its eviction is refused", || {
+        let drain = nodes::drain(cluster, node, "10s");
+        let said: String = drain
+            .args(["--pod-selector=test=pending", "--dry-run=server"])
+            .run()?
+            .text();
+        ensure!(said.contains("cairn-guards"), "{said}");
+        Ok(())
+    })?;
+    typed(cluster, &format!("-n {NAMESPACE} delete pod cairn-guard-pending --now")).map(drop)
 }
 
 /// The first node has the approval, and nobody drains it.
