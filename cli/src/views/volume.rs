@@ -64,6 +64,9 @@ pub struct VolumeView {
     /// The clients of a shared attachment, the writer first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_with: Vec<String>,
+    /// The nodes that may have a writable NFS mount.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mounted_by: Vec<String>,
     /// The nodes whose NFS mount is fenced, and that have not mounted it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fenced_mounts: Vec<String>,
@@ -307,6 +310,7 @@ impl VolumeView {
             terms: super::TermsView::new(volume),
             rebuilds: RebuildView::all(volume),
             shared_with: volume.shared_with.clone(),
+            mounted_by: volume.mounted_by.clone(),
             fenced_mounts: fences_at(volume, control::FenceStage::Complete),
             incomplete_fences: fences_at(volume, control::FenceStage::Begun),
             iscsi_target: non_empty(&volume.iscsi_target),

@@ -680,6 +680,10 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn record_mount(&self, _: Request<RecordMountRequest>) -> Answer<RecordMountReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn admit_reverts(&self, _: Request<AdmitRevertsRequest>) -> Answer<AdmitRevertsReply> {
         Err(Status::unimplemented(""))
     }

@@ -3,12 +3,15 @@
 //! A pod that somebody else deletes or evicts gets its successor without a failover, and its node would flush old writes over the
 //! successor's when it returns. So this happens whatever [`super::decide`] says, as a successor takes an attached volume over regardless.
 //!
-//! Nothing records where a share is mounted. Every operator replica therefore remembers the pods of a node from the moment that it is
-//! unreachable, in a loop of its own, which delays no failover. A pod that has vanished before that is missed.
+//! The engines record which nodes can write to a share. A recorded mount of an unreachable node is fenced as soon as no running pod
+//! there has it, however long ago its pods have vanished. A mount that other pods still have is fenced only for a writer that is seen to
+//! leave, so every operator replica also remembers the pods of a node from the moment that it is silent. All this has a loop of its own,
+//! which delays no failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use cairn_api::control::Volume;
 use kube::ResourceExt as _;
 use tokio::sync::watch::Receiver;
 
@@ -91,16 +94,90 @@ impl Writers {
     }
 }
 
+/// The engines' record of writable mounts. Reading it lists all volumes, and a node that is away mounts nothing. So it is read only when
+/// another node is away.
+#[derive(Default, Debug)]
+struct Mounts {
+    /// The Nodes that were not away at the last poll. `None` until the record has been read.
+    present: Option<BTreeSet<String>>,
+    /// The shares that are not fenced yet, for each node that is unreachable or deleted.
+    by_node: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Mounts {
+    async fn refresh(
+        &mut self,
+        present: BTreeSet<String>,
+        volumes: impl Future<Output = Result<Vec<Volume>, Error>>,
+    ) -> Result<(), Error> {
+        if self.present.as_ref().is_none_or(|before| !before.is_subset(&present)) {
+            // A failure leaves nothing outdated behind.
+            *self = Self::default();
+            for volume in volumes.await? {
+                for node in volume.mounted_by {
+                    self.by_node.entry(node).or_default().insert(volume.name.clone());
+                }
+            }
+        }
+        self.by_node
+            .retain(|node, shares| !shares.is_empty() && !present.contains(node));
+        self.present = Some(present);
+        Ok(())
+    }
+}
+
+/// Those of a node's recorded mounts that none of its pods is going to use any more.
+fn unused(recorded: &BTreeSet<String>, users: &[User], node: &NodeView) -> BTreeSet<String> {
+    let keeps = |user: &User, share: &String| {
+        user.runs() && user.pod.metadata.deletion_timestamp.is_none() && user.shares.contains(share)
+    };
+    recorded
+        .iter()
+        .filter(|share| node.is_unreachable() && !users.iter().any(|user| keeps(user, share)))
+        .cloned()
+        .collect()
+}
+
+/// The Nodes that exist and are not unreachable.
+fn present_nodes(context: &Context, views: &[NodeView]) -> BTreeSet<String> {
+    let mut names: BTreeSet<String> = context.cache.nodes().iter().map(|node| node.name_any()).collect();
+    for view in views.iter().filter(|view| view.is_unreachable()) {
+        names.remove(&view.name);
+    }
+    names
+}
+
+async fn observe(context: &Context) -> Result<ObservedNodes, Error> {
+    let pods: Vec<EnginePod> = engines::pods(context);
+    let health_report: HealthReport = health::ask(context, &pods).await?;
+    Ok(ObservedNodes {
+        nodes: Vec::new(),
+        volumes: health_report.volumes(context).await?,
+        health_report,
+    })
+}
+
 /// Follows each new view of the nodes, and acts while this replica leads.
 pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, leads: &Receiver<bool>) {
     let mut known: BTreeMap<String, Writers> = BTreeMap::new();
+    let mut mounts: Mounts = Mounts::default();
     while views.changed().await.is_ok() {
-        let mut names: BTreeSet<String> = known.keys().cloned().collect();
+        let present: BTreeSet<String> = present_nodes(context, &views.borrow());
+        let volumes = Box::pin(async { observe(context).await.map(|seen| seen.volumes) });
+        let is_leading: bool = *leads.borrow();
+        if !is_leading {
+            mounts = Mounts::default();
+        } else if let Err(error) = mounts.refresh(present, volumes).await {
+            tracing::warn!(%error, "cannot read which nodes mount shared filesystems; retrying");
+        }
+        let mut names: BTreeSet<String> = known.keys().chain(mounts.by_node.keys()).cloned().collect();
         names.extend(views.borrow().iter().map(|node| node.name.clone()));
         for name in names {
             let view: Option<NodeView> = views.borrow().iter().find(|node| node.name == name).cloned();
+            let recorded: &mut BTreeSet<String> = mounts.by_node.entry(name.clone()).or_default();
             // Kubernetes force-deletes the pods of a Node that was deleted.
-            let has_writers: bool = known.get(&name).is_some_and(|writers| !writers.0.is_empty());
+            let has_writers: bool =
+                !recorded.is_empty() || known.get(&name).is_some_and(|writers| !writers.0.is_empty());
             let deleted = || (has_writers && context.cache.node(&name).is_none()).then(|| NodeView::deleted(&name));
             let Some(node) = view.or_else(deleted).filter(|node| node.silent_for.is_some()) else {
                 known.remove(&name);
@@ -108,7 +185,7 @@ pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, l
             };
             let writers: &mut Writers = known.entry(name).or_default();
             let is_leader: bool = *leads.borrow();
-            if let Err(error) = Box::pin(attend(context, &node, writers, is_leader)).await {
+            if let Err(error) = Box::pin(attend(context, &node, writers, recorded, is_leader)).await {
                 tracing::warn!(node = node.name, %error, "cannot fence the mounts of deleted pods; retrying");
             }
         }
@@ -116,20 +193,21 @@ pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, l
     }
 }
 
-async fn attend(context: &Context, node: &NodeView, writers: &mut Writers, is_leader: bool) -> Result<(), Error> {
+async fn attend(
+    context: &Context,
+    node: &NodeView,
+    writers: &mut Writers,
+    recorded: &mut BTreeSet<String>,
+    is_leader: bool,
+) -> Result<(), Error> {
     let listed: Vec<User> = users(&context.client, &node.name).await?;
     writers.note(&listed, node, Instant::now());
     let mut due: BTreeSet<String> = writers.due(node);
+    due.extend(unused(recorded, &listed, node));
     if due.is_empty() || !is_leader {
         return Ok(());
     }
-    let pods: Vec<EnginePod> = engines::pods(context);
-    let health_report: HealthReport = health::ask(context, &pods).await?;
-    let seen: ObservedNodes = ObservedNodes {
-        nodes: Vec::new(),
-        volumes: health_report.volumes(context).await?,
-        health_report,
-    };
+    let seen: ObservedNodes = observe(context).await?;
     let mut failures: Vec<(String, Error)> = shares::fence_all(context, &seen, &node.name, &due).await;
     due.retain(|share| failures.iter().all(|(failed, _)| failed != share));
     // When the taint is lifted, the node's other pods on these mounts are ended: they could never recover.
@@ -137,6 +215,7 @@ async fn attend(context: &Context, node: &NodeView, writers: &mut Writers, is_le
         change_taint(context, &node.name, true).await?;
     }
     writers.note_fenced(&due);
+    recorded.retain(|share| !due.contains(share));
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }
 
@@ -150,7 +229,10 @@ mod tests {
     fn writer(name: &str, is_terminating: bool) -> User {
         let deleted = is_terminating.then_some("2026-01-01T00:00:00Z");
         User {
-            pod: serde_json::from_value(json!({"metadata": {"uid": name, "deletionTimestamp": deleted}})).unwrap(),
+            pod: serde_json::from_value(json!({
+                "metadata": {"uid": name, "deletionTimestamp": deleted}, "status": {"phase": "Running"},
+            }))
+            .unwrap(),
             volumes: Vec::new(),
             shares: vec![name.to_owned()],
             written_shares: vec![name.to_owned()],
@@ -184,6 +266,49 @@ mod tests {
         writers.note_fenced(&["evicted".to_owned()].into());
         writers.note(&later, &node, now);
         assert_eq!(Vec::from_iter(writers.due(&node)), ["forced"], "its fence has failed");
+    }
+
+    fn names(all: &[&str]) -> BTreeSet<String> {
+        all.iter().copied().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_recorded_mount_is_fenced_although_its_pod_was_never_seen() {
+        let recorded: BTreeSet<String> = names(&["evicted", "stays", "vanished"]);
+        let listed: [User; 2] = [writer("evicted", true), writer("stays", false)];
+        assert_eq!(unused(&recorded, &listed, &silent(60)), names(&["evicted", "vanished"]));
+        assert_eq!(unused(&recorded, &[], &NodeView::deleted("a")), recorded);
+        assert!(
+            unused(&recorded, &[], &silent(5)).is_empty(),
+            "its kubelet unmounts them"
+        );
+    }
+
+    #[tokio::test]
+    async fn the_record_is_read_at_the_start_and_whenever_another_node_is_away() {
+        let mut mounts: Mounts = Mounts::default();
+        for (present, answers, is_read, away) in [
+            (&["a", "b"][..], true, true, &["deleted"][..]),
+            (&["a", "b", "new"], true, false, &["deleted"]),
+            (&["b", "new"], false, true, &[]),
+            (&["b", "new"], true, true, &["a", "deleted"]),
+            (&["a", "b", "new"], true, false, &["deleted"]),
+        ] {
+            let mut was_read: bool = false;
+            let volumes = async {
+                was_read = true;
+                let volume: Volume = Volume {
+                    name: "files".to_owned(),
+                    mounted_by: ["a", "b", "deleted"].map(str::to_owned).into(),
+                    ..Volume::default()
+                };
+                answers.then(|| vec![volume]).ok_or(Error::Uninstalled)
+            };
+            assert_eq!(mounts.refresh(names(present), volumes).await.is_ok(), answers);
+            assert_eq!(was_read, is_read, "{present:?}");
+            let found: BTreeSet<String> = mounts.by_node.keys().cloned().collect();
+            assert_eq!(found, names(away), "{present:?}");
+        }
     }
 
     #[test]

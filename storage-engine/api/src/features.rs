@@ -63,6 +63,8 @@ pub enum Feature {
     Standing,
     /// The call `AttachReader`.
     Readers,
+    /// The call `RecordMount`.
+    MountRecords,
     /// Replicas compare themselves, and those that differ are set aside.
     Comparison,
     /// A volume or snapshot records the request that created it, and a recovery point is kept in the same call as its clone.
@@ -97,7 +99,7 @@ impl Feature {
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
-            Self::Requests | Self::UsageByLabels => 14,
+            Self::Requests | Self::UsageByLabels | Self::MountRecords => 14,
         }
     }
 }

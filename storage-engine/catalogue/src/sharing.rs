@@ -42,6 +42,8 @@ pub struct Sharing {
     pub iscsi: Option<Box<Export>>,
     /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first (`docs/internals/shared-filesystems.md`).
     pub fences: Vec<MountFence>,
+    /// The nodes that may have a writable mount of it as a shared filesystem.
+    pub mounts: Vec<Sharer>,
     /// Whether an export has had an NAA identifier of type 6, which later ones then have, too.
     pub had_naa6: bool,
 }
@@ -63,6 +65,7 @@ impl Sharing {
             *self = Self {
                 term: self.term + 1,
                 fences: std::mem::take(&mut self.fences),
+                mounts: std::mem::take(&mut self.mounts),
                 had_naa6: self.had_naa6,
                 ..Self::default()
             };
@@ -153,6 +156,13 @@ pub enum SharingChange {
     },
     /// Advances a node's fence to this generation and stage, unless it is further already. Since version 12 of the rules.
     Mount(MountFence),
+    /// Adds a node to [`Sharing::mounts`], or removes it unless it was added in a later generation. Since version 14 of the rules.
+    RecordMount {
+        /// The node.
+        node: Sharer,
+        /// Whether it is added.
+        is_writable: bool,
+    },
     /// Gives the portal on a node, if the export has one, another address. Since version 12 of the rules.
     MovePortal {
         /// The engine's name.

@@ -22,7 +22,7 @@ pub const RESTORE: &str = "RestoreVolume";
 pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub const CALLS: [(&str, Nature); 103] = [
+pub const CALLS: [(&str, Nature); 104] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
     ("AdmitReverts", Reads),
@@ -88,6 +88,7 @@ pub const CALLS: [(&str, Nature); 103] = [
     ("PlanRevert", Reads),
     ("PlanSleep", Reads),
     ("ProtectVolume", Changes(&[Operator, CsiController])),
+    ("RecordMount", Internal),
     ("RegisterNode", Internal),
     ("RemoveDisk", Changes(&[])),
     ("RemoveNode", Changes(&[Operator])),

@@ -132,8 +132,19 @@ fn await_fence(site: &Site<'_>, is_fenced: bool) -> Result<()> {
     })
 }
 
+/// Waits until the engines' record of writable mounts has the first client, or lacks it.
+fn await_record(site: &Site<'_>, is_recorded: bool) -> Result<()> {
+    wait::until("the record of mounts is up to date", TIMEOUT, || {
+        let shown: Value = site.cluster.volume(VOLUME)?;
+        let mut nodes = shown["mounted_by"].as_array().into_iter().flatten();
+        ensure!(nodes.any(|node| node == "client0") == is_recorded, "{shown}");
+        Ok(())
+    })
+}
+
 /// A stopped plugin passes nothing on, like a node that is cut off.
 fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Duration) -> Result<()> {
+    await_record(site, true)?;
     let dir: PathBuf = old.target();
     site.run(old, "echo old >draft; echo old >renamed; ls -l")?;
     let holder: &str = "exec 3>written; flock 3; echo old >&3; : >/tmp/dirty; exec sleep 999";
@@ -144,6 +155,7 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     site.guest.run("kill -KILL $(cat /tmp/holder.pid)")?;
 
     fence(site)?;
+    await_record(site, false)?;
     // The former server may answer once more, and then still knows the lock.
     site.run(
         successor,
@@ -172,6 +184,7 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     old.ask(|mut driver| async move { driver.node_publish_volume(old.publish()).await })?;
     let found: String = site.run(old, "cat written renamed draft")?;
     ensure!(found == "new\nnew\nold\n", "{found}");
+    await_record(site, true)?;
 
     // The new mount can be fenced, too, and no new pod gets it while it is idle.
     old.end_pod()?;

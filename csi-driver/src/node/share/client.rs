@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
@@ -98,6 +99,24 @@ impl Clients {
 
     pub(super) fn is_empty(&self) -> bool {
         self.forwarders().is_empty()
+    }
+
+    /// The mounts that a pod can write to, and that may have no record in the engines, by volume.
+    pub(super) fn unrecorded_writers(&self) -> BTreeMap<String, Arc<Forwarder>> {
+        let mut found: BTreeMap<String, Arc<Forwarder>> = self.forwarders().clone();
+        // In doubt it is recorded, which is safe.
+        found.retain(|volume, own| {
+            !own.is_aborted() && !own.is_recorded.load(Ordering::Relaxed) && self.has_writer(volume).unwrap_or(true)
+        });
+        found
+    }
+
+    fn has_writer(&self, volume: &str) -> io::Result<bool> {
+        let plan: Plan = serde_json::from_slice(&fs::read(self.dir.join(volume).join(PLAN))?)?;
+        let device: Option<(u64, u64)> = mounts::at(&plan.staging)?.map(|staged| staged.device);
+        let is_writable = |mount: &mounts::Mount| Some(mount.device) == device && !mount.is_read_only();
+        // One of them is the staging mount.
+        Ok(mounts::all()?.into_iter().filter(is_writable).count() > 1)
     }
 
     /// Whether the volume's mount has been aborted or fenced, and no pod has it any more.

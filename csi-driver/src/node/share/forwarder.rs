@@ -6,6 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
@@ -34,6 +35,8 @@ pub(super) struct Forwarder {
     pub(super) route: Route,
     pub(super) network: Network,
     pub(super) hostname: String,
+    /// Whether the engines are known to have a record that pods can write to this mount.
+    pub(super) is_recorded: AtomicBool,
     /// With so many connections it does not listen, and leaves the port to a plugin of release abdf5d7, which would not ask for it.
     connections_max: Option<usize>,
     is_aborted: watch::Sender<bool>,
@@ -68,6 +71,7 @@ impl Forwarder {
             route,
             network,
             hostname: plan.hostname.clone(),
+            is_recorded: AtomicBool::new(false),
             connections_max,
             is_aborted: watch::Sender::new(abort_file.exists()),
             probed: Notify::new(),

@@ -15,6 +15,7 @@ mod lease;
 mod listener;
 mod network;
 mod peers;
+mod record;
 mod recovery;
 mod route;
 mod rpc;
@@ -41,6 +42,7 @@ pub(crate) use client::flush;
 use client::{Clients, Host, TIMEOUT};
 use forwarder::Forwarder;
 use peers::Peers;
+use record::Recorder;
 use server::Servers;
 use spec::Spec;
 
@@ -61,6 +63,7 @@ pub(crate) struct Shares {
     node: String,
     runtime: Handle,
     peers: Arc<Peers>,
+    recorder: Recorder,
     clients: Clients,
     servers: Arc<Servers>,
 }
@@ -92,6 +95,10 @@ impl Shares {
             let shares: Arc<Self> = Arc::new(Self {
                 node: backing.name.clone(),
                 runtime: Handle::current(),
+                recorder: Recorder {
+                    node: backing.name.clone(),
+                    engines: backing.engines.clone(),
+                },
                 clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers), Host::Plugin).await?,
                 servers: Servers::new(dir, settings.ganesha, backing, Arc::clone(&peers)),
                 peers,
@@ -103,6 +110,8 @@ impl Shares {
                 servers.close().await;
             });
             tokio::spawn(listener::listen(Arc::clone(&shares), listener));
+            let own: Arc<Self> = Arc::clone(&shares);
+            tokio::spawn(async move { own.recorder.record_earlier_writers(&own.clients).await });
             Ok(shares)
         };
         runtime.spawn(start).await?
@@ -155,7 +164,9 @@ impl Shares {
     }
 
     pub(super) async fn unstage(self: Arc<Self>, volume: String, staging: PathBuf) -> Result<(), Status> {
-        self.clients.unstage(&self.node, &volume, &staging).await
+        self.clients.unstage(&self.node, &volume, &staging).await?;
+        self.recorder.record_unmount(&volume).await;
+        Ok(())
     }
 
     pub(super) async fn publish(
@@ -166,6 +177,9 @@ impl Shares {
         is_read_only: bool,
     ) -> Result<(), Status> {
         let forwarder: Arc<Forwarder> = self.connected(&volume)?;
+        if !is_read_only {
+            self.recorder.record_writer(&volume, &forwarder).await?;
+        }
         let publishing = network::on_thread(move || client::publish(&staging, &target, is_read_only));
         Ok(timeout(TIMEOUT, publishing)
             .await

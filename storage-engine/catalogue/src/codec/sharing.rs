@@ -56,6 +56,7 @@ pub(super) fn to_wire(sharing: Sharing) -> Option<wire::Sharing> {
         writer: sharing.writer.map(sharer_to_wire),
         other: sharing.other.map(sharer_to_wire),
         readers: sharing.readers.into_iter().map(sharer_to_wire).collect(),
+        mounts: sharing.mounts.into_iter().map(sharer_to_wire).collect(),
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(|export| export_to_wire(*export)),
@@ -70,6 +71,7 @@ pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
         writer: sharing.writer.map(sharer_from_wire),
         other: sharing.other.map(sharer_from_wire),
         readers: sharing.readers.into_iter().map(sharer_from_wire).collect(),
+        mounts: sharing.mounts.into_iter().map(sharer_from_wire).collect(),
         has_successor: sharing.has_successor,
         writer_returns: sharing.writer_returns,
         iscsi: sharing.iscsi.map(export_from_wire).transpose()?,
@@ -88,6 +90,7 @@ pub(super) fn command_to_wire(group: GroupId, change: SharingChange) -> wire::Sh
         SharingChange::Export(None) => (Kind::Unexport(true), None),
         SharingChange::Serve { engine, term } => (Kind::ServeAfterTerm(term), Some(engine)),
         SharingChange::Mount(fence) => (Kind::Mount(fence), None),
+        SharingChange::RecordMount { node, is_writable } => (Kind::RecordMount(is_writable), Some(node)),
         SharingChange::MovePortal { node, address } => {
             (Kind::MovePortal(wire::Portal { port: 0, node, address }), None)
         }
@@ -113,6 +116,10 @@ pub(super) fn command_from_wire(message: wire::Share) -> Result<Command, CodecEr
         Kind::Unexport(_) => SharingChange::Export(None),
         Kind::ServeAfterTerm(term) => SharingChange::Serve { engine: client?, term },
         Kind::Mount(fence) => SharingChange::Mount(fence),
+        Kind::RecordMount(is_writable) => SharingChange::RecordMount {
+            node: client?,
+            is_writable,
+        },
         Kind::MovePortal(wire::Portal { node, address, .. }) => SharingChange::MovePortal { node, address },
     };
     Ok(Command::Share(GroupId(message.group), change))

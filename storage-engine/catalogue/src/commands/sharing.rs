@@ -9,12 +9,12 @@ use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::commands::settings::living;
 use crate::records::VolumeRecord;
 use crate::sharing::{Sharer, Sharing, SharingChange};
-use crate::wire::MountFence;
+use crate::wire::{FenceStage, MountFence};
 
 const INITIATORS_MAX: usize = 64;
 /// A volume with more fences forgets those of nodes that have left the cluster, the oldest first.
 const FENCES_MAX: usize = 64;
-/// Every change of a volume carries all of its readers.
+/// Every change of a volume carries all of its readers, or all nodes that mount it.
 const READERS_MAX: usize = 4096;
 
 /// Decides on [`crate::Command::Share`].
@@ -29,13 +29,16 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
     let next_term: u64 = floor.max(sharing.term + 1);
     match (change, &known.sharing.iscsi) {
         (SharingChange::Mount(fence), _) => advance(catalogue, &mut sharing, fence)?,
+        (SharingChange::RecordMount { node, is_writable }, _) => record_mount(&mut sharing.mounts, node, *is_writable)?,
         (SharingChange::MovePortal { node, address }, _) => {
             let mut portals = sharing.iscsi.iter_mut().flat_map(|export| &mut export.portals);
             if let Some(portal) = portals.find(|portal| portal.node == *node) {
                 portal.address.clone_from(address);
             }
         }
-        (SharingChange::Read(client), None) if known.sharing.writer.is_none() => read(&mut sharing.readers, client)?,
+        (SharingChange::Read(client), None) if known.sharing.writer.is_none() => {
+            enlist(&mut sharing.readers, client, "the number of readers")?
+        }
         (SharingChange::Attach { client, instead_of }, None) if known.sharing.readers.is_empty() => {
             attach(&mut sharing, name, client, *instead_of)?;
         }
@@ -89,6 +92,19 @@ fn advance(catalogue: &Catalogue, sharing: &mut Sharing, fence: &MountFence) -> 
         fences.remove(oldest);
     }
     fences.push(fence.clone());
+    if fence.stage() == FenceStage::Complete {
+        sharing.mounts.retain(|own| own.name != fence.node);
+    }
+    Ok(())
+}
+
+/// A late removal leaves the record of a newer mount. A late addition costs at most one needless fence.
+fn record_mount(mounts: &mut Vec<Sharer>, node: &Sharer, is_writable: bool) -> Result<(), Refusal> {
+    ClientId::new(&node.name, node.generation).map_err(|error| Refusal::Precondition(error.to_string()))?;
+    if is_writable {
+        return enlist(mounts, node, "the number of mounts");
+    }
+    mounts.retain(|own| own.name != node.name || own.generation > node.generation);
     Ok(())
 }
 
@@ -125,14 +141,14 @@ fn attach(sharing: &mut Sharing, volume: &str, client: &Sharer, instead_of: u64)
     Ok(())
 }
 
-fn read(readers: &mut Vec<Sharer>, client: &Sharer) -> Result<(), Refusal> {
-    if let Some(own) = readers.iter_mut().find(|own| own.name == client.name) {
+fn enlist(list: &mut Vec<Sharer>, client: &Sharer, what: &'static str) -> Result<(), Refusal> {
+    if let Some(own) = list.iter_mut().find(|own| own.name == client.name) {
         own.generation = own.generation.max(client.generation);
-    } else if readers.len() < READERS_MAX {
-        readers.push(client.clone());
+    } else if list.len() < READERS_MAX {
+        list.push(client.clone());
     } else {
         let rule: String = format!("a volume has at most {READERS_MAX}: clone it for the others");
-        return Err(invalid("the number of readers", readers.len() + 1, rule));
+        return Err(invalid(what, list.len() + 1, rule));
     }
     Ok(())
 }

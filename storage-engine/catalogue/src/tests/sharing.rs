@@ -37,8 +37,39 @@ fn mount(node: &str, generation: u64, stage: FenceStage) -> SharingChange {
     })
 }
 
+fn recorded(node: &str, generation: u64, is_writable: bool) -> SharingChange {
+    let node: Sharer = Sharer {
+        name: node.to_owned(),
+        generation,
+    };
+    SharingChange::RecordMount { node, is_writable }
+}
+
+#[test]
+fn a_mount_is_recorded_until_it_is_unmounted_or_fenced() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "files", 4096, &[1, 2, 3]);
+    for (change, expected) in [
+        (recorded("a", 10, true), "a"),
+        (recorded("b", 10, true), "ab"),
+        (recorded("b", 9, false), "ab"),
+        (recorded("b", 11, false), "a"),
+        (mount("a", 1, FenceStage::Begun), "a"),
+        (mount("a", 1, FenceStage::Complete), ""),
+        (mount("a", 1, FenceStage::Remounted), ""),
+        (recorded("a", 20, true), "a"),
+        // A late repetition of the old mount's fence.
+        (mount("a", 1, FenceStage::Complete), "a"),
+    ] {
+        run(&mut catalogue, &Command::Share(group, change.clone())).unwrap();
+        let mounts: &[Sharer] = &catalogue.volumes[&group].sharing.mounts;
+        let nodes: String = mounts.iter().map(|own| own.name.as_str()).collect();
+        assert_eq!(nodes, expected, "{change:?}");
+    }
+}
+
 fn change() -> impl Strategy<Value = SharingChange> {
-    (0..17, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
+    (0..18, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
         let client: Sharer = Sharer { name, generation };
         match kind {
             0..4 => SharingChange::Attach {
@@ -57,6 +88,7 @@ fn change() -> impl Strategy<Value = SharingChange> {
                 address: client.name,
             },
             14 => SharingChange::Read(client),
+            15 => recorded(&client.name, generation, term > 3),
             _ => SharingChange::Export(None),
         }
     })

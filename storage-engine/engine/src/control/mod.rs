@@ -252,6 +252,12 @@ impl Control for ControlService {
         ))
     }
 
+    async fn record_mount(&self, request: Request<api::RecordMountRequest>) -> Reply<api::RecordMountReply> {
+        on_leader!(&self.engine, request, record_mount, |engine, request| mounts::record(
+            &engine, request
+        ))
+    }
+
     async fn export_volume(&self, request: Request<api::ExportVolumeRequest>) -> Reply<api::IscsiTarget> {
         if !request.get_ref().remove {
             iscsi::check_before_waking(&self.engine, request.get_ref()).await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_api::client::{FILE_SERVER_PREFIX, GENERATION_MAX};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_catalogue::{Catalogue, FenceStage, MountFence, NodeRecord, SharingChange, VolumeRecord};
+use cairn_catalogue::{Catalogue, FenceStage, MountFence, NodeRecord, Sharer, SharingChange, VolumeRecord};
 use tonic::Status;
 
 use super::sharing::commit;
@@ -81,6 +81,24 @@ pub(super) async fn admit(
     Ok(api::AdmitMountReply {
         admitted: fence.is_none_or(|fence| fence.generation <= request.generation),
     })
+}
+
+/// On the meta leader: `RecordMount`.
+pub(super) async fn record(
+    engine: &Arc<Engine>,
+    request: api::RecordMountRequest,
+) -> Result<api::RecordMountReply, Status> {
+    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::MountRecords).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let change: SharingChange = SharingChange::RecordMount {
+        node: Sharer {
+            name: request.node,
+            generation: request.sequence,
+        },
+        is_writable: request.writable,
+    };
+    commit(engine, volume.group, change).await?;
+    Ok(api::RecordMountReply {})
 }
 
 /// Refuses a file server of an earlier release, if it could serve a fenced mount.

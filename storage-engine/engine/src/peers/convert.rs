@@ -210,6 +210,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         iscsi_target: volume.sharing.iscsi.iter().map(|own| own.target.as_str()).collect(),
         iscsi_portals: iscsi_portals(volume),
         mount_fences: volume.sharing.fences.iter().map(recode).collect(),
+        mounted_by: volume.sharing.mounts.iter().map(|node| node.name.clone()).collect(),
         strict_spread: volume.policy.is_strict,
         terms: terms_message(volume.policy.terms.clone()),
         warm_pool: volume.policy.tier.warm_pool.clone().unwrap_or_default(),

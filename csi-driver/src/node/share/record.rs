@@ -1,0 +1,80 @@
+//! Tells the engines whether pods of this node can write to a shared filesystem, so that the operator can fence a mount whose pods
+//! Kubernetes has forgotten.
+//!
+//! The record is made before the first such pod gets the mount, and removed after the unmount. One that outlasts its mount, as after a
+//! power loss, costs at most one needless fence.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_api::compat::is_unsupported;
+use cairn_api::control::RecordMountRequest;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::client::Clients;
+use super::forwarder::Forwarder;
+use crate::attach::next_generation;
+use crate::engine::{Client, Engines};
+
+/// Enough for an election.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two searches for mounts without a record.
+const PAUSE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    pub(super) node: String,
+    pub(super) engines: Engines,
+}
+
+impl Recorder {
+    async fn record(&self, volume: &str, writable: bool) -> Result<(), Status> {
+        let request: RecordMountRequest = RecordMountRequest {
+            name: volume.to_owned(),
+            node: self.node.clone(),
+            writable,
+            sequence: next_generation(0),
+        };
+        let ask = |mut client: Client, request| async move { client.record_mount(request).await };
+        timeout(TIMEOUT, Box::pin(self.engines.call(request, ask)))
+            .await
+            .map_err(|_| {
+                Status::unavailable(format!(
+                    "the engines have not recorded the mount of volume {volume} in time"
+                ))
+            })?
+            .map(drop)
+    }
+
+    /// Engines of an earlier release keep no record, and hold no pod up for it.
+    pub(super) async fn record_writer(&self, volume: &str, forwarder: &Forwarder) -> Result<(), Status> {
+        if forwarder.is_recorded.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match self.record(volume, true).await {
+            Ok(()) => forwarder.is_recorded.store(true, Ordering::Relaxed),
+            Err(status) if is_unsupported(status.code()) => {}
+            Err(status) => return Err(status),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn record_unmount(&self, volume: &str) {
+        if let Err(status) = self.record(volume, false).await {
+            tracing::debug!(volume, %status, "the engines have not recorded an unmount");
+        }
+    }
+
+    /// Records the mounts that pods got under an earlier release of the plugin or the engines, for ever.
+    pub(super) async fn record_earlier_writers(&self, clients: &Clients) {
+        loop {
+            for (volume, forwarder) in clients.unrecorded_writers() {
+                if let Err(status) = self.record_writer(&volume, &forwarder).await {
+                    tracing::warn!(volume, %status, "cannot record a writable mount; retrying");
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
