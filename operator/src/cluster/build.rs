@@ -256,6 +256,7 @@ fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Erro
         json!({"name": "CAIRN_ENGINE", "value": "unix:/run/cairn/control.sock"}),
         // Not in the configuration, which engines of earlier releases must accept too.
         json!({"name": "CAIRN_METRICS_TOKEN_FILE", "value": format!("/etc/cairn/{DIGEST_FILE}")}),
+        json!({"name": "CAIRN_HAS_OPERATOR", "value": "true"}),
     ];
     if let Some(endpoint) = &settings.tracing_endpoint {
         environment.push(json!({"name": "OTEL_EXPORTER_OTLP_ENDPOINT", "value": endpoint}));
@@ -343,7 +344,7 @@ mod tests {
         };
         let engines: DaemonSet = serde_json::from_value(build(&Settings::default(), &seen).unwrap().engines).unwrap();
         assert_eq!(requests::kept_defaults(&engines.metadata), seen.default_requests);
-        let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][4];
+        let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][5];
         assert_eq!(variable["name"], "CAIRN_MEMORY_BUDGET");
         assert_eq!(variable["valueFrom"]["resourceFieldRef"]["resource"], "requests.memory");
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_client::Engines;
-use cairn_client::diagnosis::{Observation, Problem, activity, diagnose};
+use cairn_client::diagnosis::{OPERATOR_SOURCE, Observation, Problem, activity, diagnose};
 
 use super::alerts::{self, Problems};
 use crate::conditions::{Finding, State};
@@ -24,7 +24,6 @@ const PAUSE: Duration = Duration::from_secs(60);
 const PASSES_MIN: u32 = 3;
 /// The engines drop the operator's report after a few missed passes.
 const REPORT_VALID_S: u32 = 300;
-const SOURCE: &str = "operator";
 
 /// Runs until it is dropped. The condition is absent while the cluster does not answer, which `Ready` explains.
 pub(crate) async fn run(context: &Context) {
@@ -54,11 +53,17 @@ async fn observe(context: &Context, own: Problems) -> Option<Observation> {
     let measured: api::Activity = activity(&engines.renewed(), api::GetActivityRequest::default()).await;
     let mut seen: Observation = Observation::complete(&engines.renewed(), cluster, measured).await;
     let report: api::ReportProblemsRequest = api::ReportProblemsRequest {
-        source: SOURCE.to_owned(),
+        source: OPERATOR_SOURCE.to_owned(),
         problems: own.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
         valid_s: REPORT_VALID_S,
     };
-    let had_report: bool = seen.health.reported.extract_if(.., |own| own.source == SOURCE).count() > 0;
+    // A meta leader that expects to hear from the operator always lists a report, so it gets one in each pass.
+    let had_report: bool = seen
+        .health
+        .reported
+        .extract_if(.., |own| own.source == OPERATOR_SOURCE)
+        .count()
+        > 0;
     seen.health.reported.push(report.clone());
     if (had_report || !report.problems.is_empty()) && seen.cluster.engine_without(Feature::WorkerCalls).is_none() {
         let renewed: Engines = engines.renewed();

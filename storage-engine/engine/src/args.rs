@@ -16,6 +16,9 @@ pub struct Args {
     /// For the operator's canary pod: fails unless this machine has an address in one of these networks that --data-listen covers.
     #[arg(long, hide = true, value_name = "PREFIX")]
     pub check_network: Vec<ipnet::IpNet>,
+    /// Set by the operator: its silence is then a problem of the cluster.
+    #[arg(long, hide = true, env = "CAIRN_HAS_OPERATOR")]
+    pub has_operator: bool,
 
     /// The configuration file.
     #[arg(long, value_name = "FILE", required_unless_present_any = ["print_config", "print_manual", "export", "check_network"])]
@@ -95,6 +98,7 @@ impl Args {
             memory_budget: self.memory_budget.clone(),
             log_format: self.log_format,
             log_level: self.log_level.clone(),
+            has_operator: self.has_operator,
             is_enrolling: self.new_authority.is_some() || self.join.is_some(),
         }
     }

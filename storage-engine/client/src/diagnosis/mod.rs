@@ -25,6 +25,9 @@ use crate::problems;
 use crate::reports::{copy_of, fenced_primaries};
 use crate::words::printable;
 
+/// The source of the operator's report to the meta leader.
+pub const OPERATOR_SOURCE: &str = "operator";
+
 fn kept_versions(volume: &Volume) -> String {
     match volume.versions_snapshot.as_str() {
         "" => " (no snapshot keeps their versions from later writes)".to_owned(),

@@ -102,6 +102,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
     ("RevertStalled", obstruct_revert),
     ("CopyOverdue", |it| report(it, "CopyOverdue")),
+    ("OperatorDown", |it| report(it, "OperatorDown")),
     ("DiagnosisIncomplete", |it| report(it, "OfALaterRelease")),
     ("DiagnosisIncomplete", |it| it.is_partial = true),
 ];

@@ -92,6 +92,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         bin_retention_s: super::planner::bin_retention(file.bin_retention_s)?,
         overcommit_percent: super::planner::overcommit(file.overcommit_percent)?,
         domain: super::planner::domain(file.zone, file.rack)?,
+        has_operator: false,
     };
     check_ports(&config)?;
     Ok(config)

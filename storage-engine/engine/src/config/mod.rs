@@ -89,6 +89,8 @@ pub struct Config {
     pub overcommit_percent: Option<u32>,
     /// Its zone and rack, as far as they are said here.
     pub domain: Domain,
+    /// Whether Cairn's operator has started it.
+    pub has_operator: bool,
 }
 
 /// TLS of the control API, and of calls to other engines.
@@ -247,6 +249,8 @@ pub struct Overrides {
     pub log_format: Option<LogFormat>,
     /// `--log-level`
     pub log_level: Option<String>,
+    /// `--has-operator`
+    pub has_operator: bool,
     /// The engine is only to get its certificate: that a listener needs one is no fault yet.
     pub is_enrolling: bool,
 }
@@ -367,6 +371,7 @@ impl Config {
         let refused_name: Option<String> = name::settle(&mut file, written.as_deref(), overrides)?;
         let config = Config {
             refused_name,
+            has_operator: overrides.has_operator,
             ..check::check(file)?
         };
         if !overrides.is_enrolling {

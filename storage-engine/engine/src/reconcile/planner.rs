@@ -38,7 +38,11 @@ impl Task for PlanDriver {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let planning = &engine.planning;
-        if !engine.meta.is_leader() {
+        let is_leader: bool = engine.meta.is_leader();
+        planning
+            .problems()
+            .expect_operator(is_leader && engine.config.has_operator, planning.now());
+        if !is_leader {
             *self = Self::default();
             *planning.lock_planner().await = Planner::new(engine.config.planner);
             return false;
