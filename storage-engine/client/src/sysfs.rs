@@ -184,6 +184,9 @@ fn made_for(name: &str, folder: &Path, depth: usize) -> Option<String> {
     if MADE.iter().any(|prefix| has_number(name, prefix)) {
         return Some("belongs to another storage system".to_owned());
     }
+    if has_number(name, "loop") {
+        return Some("is a loop device".to_owned());
+    }
     if folder.join("md").exists() {
         return Some("is a RAID array".to_owned());
     }

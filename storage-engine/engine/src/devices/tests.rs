@@ -272,12 +272,13 @@ async fn whose_a_cairn_disk_is_decides() {
 #[tokio::test]
 async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
     let machine: Machine = Machine::new();
-    for name in ["bcache0", "md0", "sda", "sda/sda1"] {
+    for name in ["bcache0", "loop0", "md0", "sda", "sda/sda1"] {
         machine.device(name, "8:0", LARGE_BYTES);
     }
     for name in ["sda/sda2", "sdb"] {
         machine.device(name, "8:0", SIZE_BYTES);
     }
+    machine.write("sys/block/loop0/loop/backing_file", "/srv/images/guest.img");
     for file in ["md0/md/level", "sda/sda1/partition", "sda/sda2/partition"] {
         machine.write(&format!("sys/block/{file}"), "1\n");
     }
@@ -294,6 +295,7 @@ async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
         usable,
         [
             ("bcache0", Some("belongs to another storage system")),
+            ("loop0", Some("is a loop device")),
             ("md0", Some("is a RAID array")),
             ("sda1", Some("is a partition of sda")),
             ("sda2", None),

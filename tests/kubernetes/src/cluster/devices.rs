@@ -33,8 +33,7 @@ const COMMON: [&str; 11] = [
 const LOOPS: u64 = 256;
 /// The major number of loop devices.
 const LOOP_MAJOR: u64 = 7;
-/// What a node's spare disks say of their make. Pools select by it: the spare disks of another cluster on this machine are loop devices
-/// that no node here owns, and look free.
+/// What a node's spare disks say of their make. Pools select by it.
 pub(crate) const MODEL: &str = "Cairn test disk";
 
 /// Fills the node's `/dev`, an empty folder at `dev`, from the machine's.
