@@ -14,6 +14,9 @@ use crate::claims::{Claim, DRIVER, find};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus};
 use crate::groups::MEMBERS_MAX;
 
+/// Argo CD prunes whatever has an Application's name in this label, in any namespace, if it tracks by label, as before version 3.
+const INSTANCE: &str = "app.kubernetes.io/instance";
+
 /// Volumes that a branch may read now. A plan cannot be made from a status, which a tenant may be able to write.
 pub(super) struct Plan(Vec<BranchedVolume>);
 
@@ -185,6 +188,7 @@ fn entry(branch: &VolumeBranch, source: &str, handle: String, mut claim: Value) 
     for marks in [&mut labels, &mut annotations] {
         marks.retain(|key, _| !key.contains("fluxcd.io/") && !key.contains("argoproj.io/"));
     }
+    labels.remove(INSTANCE);
     annotations
         .entry("meta.helm.sh/release-namespace")
         .and_modify(|own| *own = json!(branch.namespace()));

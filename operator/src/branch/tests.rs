@@ -144,3 +144,20 @@ async fn a_grant_is_for_the_first_namespace_of_a_name() {
         assert_eq!(is_refused(plan(&json!({"from": "shop"}), vec![grant]).await), refused);
     }
 }
+
+#[tokio::test]
+async fn no_tool_that_manages_the_source_takes_the_new_pvc_for_its_own() {
+    let mut source: [Value; 2] = bound_claim("shop", "marked", "stock");
+    source[0]["metadata"]["labels"] =
+        json!({"app": "db", "app.kubernetes.io/instance": "shop", "kustomize.toolkit.fluxcd.io/name": "shop"});
+    source[0]["metadata"]["annotations"] =
+        json!({"argocd.argoproj.io/tracking-id": "shop", "meta.helm.sh/release-namespace": "shop"});
+    let objects: Vec<Value> = [source.to_vec(), vec![grant(&["marked"])]].concat();
+    let found: Plan = plan(&json!({"from": "shop"}), objects).await.unwrap();
+    let claim: Value = serde_json::from_str(&found.volumes()[0].manifest).unwrap();
+    assert_eq!(claim["metadata"]["labels"], json!({"app": "db"}));
+    assert_eq!(
+        claim["metadata"]["annotations"],
+        json!({"meta.helm.sh/release-namespace": "ci"})
+    );
+}
