@@ -62,7 +62,8 @@ pub(crate) struct VolumeRevertSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), inner(length(min = 1, max = 253)))]
     pub(crate) other_claims: Vec<String>,
-    /// Revert even if the PVCs go back to different instants. A database on several of them may then not recover.
+    /// Revert even if the PVCs go back to different instants, or their pod writes other Cairn PVCs that are not named. A
+    /// database on several of them may then not recover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_different_instants: bool,
     /// Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims,

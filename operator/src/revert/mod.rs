@@ -138,6 +138,7 @@ async fn choose(
     object: &VolumeRevert,
     volume: &str,
 ) -> Result<RevertPlan, Error> {
+    target::require_complete(&context.client, object).await?;
     let time: Option<Timestamp> = object.spec.time.as_ref().map(|time| time.0);
     let to: String = target::moment(&context.client, object, volume).await?;
     let plan: RevertPlan = revert::plan(

@@ -70,6 +70,7 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
     for claim in BTreeSet::from_iter(object.spec.other_claims.iter().chain([&object.spec.claim])) {
         members.push(Member::find(pass, claim, "", &to).await?);
     }
+    target::require_complete(pass.client, object).await?;
     let group: Group<'_> = Group { pass, members };
     let reverts: Vec<ClaimRevert> = group.plan(false).await?;
     if !object.spec.allow_different_instants {

@@ -1,5 +1,7 @@
 //! Finds the volume and the snapshot that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
 
+use std::collections::BTreeSet;
+
 use cairn_client::{Failure, Kind};
 use kube::api::DynamicObject;
 use kube::{Client, ResourceExt};
@@ -7,7 +9,7 @@ use kube::{Client, ResourceExt};
 use crate::binding;
 use crate::context::Error;
 use crate::crds::VolumeRevert;
-use crate::undo::reverts;
+use crate::undo::{reverts, writers};
 
 fn missing(what: String) -> Error {
     Failure::new(Kind::NotFound, what, "").into()
@@ -23,6 +25,21 @@ pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<Str
         recorded,
     )
     .await
+}
+
+/// Refuses a revert that would leave part of a workload's data in the present, unless it allows that.
+pub(super) async fn require_complete(client: &Client, revert: &VolumeRevert) -> Result<(), Error> {
+    if revert.spec.allow_different_instants {
+        return Ok(());
+    }
+    let named: BTreeSet<&str> = revert
+        .spec
+        .other_claims
+        .iter()
+        .chain([&revert.spec.claim])
+        .map(String::as_str)
+        .collect();
+    writers::require_all(client, &revert.namespace().unwrap_or_default(), &named).await
 }
 
 /// The time, or Cairn's name of the snapshot.

@@ -5,6 +5,7 @@
 //! | [`request`] | takes a request through its phases |
 //! | [`reverts`] | reverts all of some volumes, or none |
 //! | [`instants`] | refuses targets that are not of one instant |
+//! | [`writers`] | refuses a revert of only some of the PVCs that a pod writes |
 //! | [`pending`] | tells whether a `VolumeRevert` has yet to act |
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
@@ -21,6 +22,7 @@ pub(crate) mod request;
 pub(crate) mod reverts;
 mod rollback;
 mod undelete;
+pub(crate) mod writers;
 
 use std::sync::Arc;
 

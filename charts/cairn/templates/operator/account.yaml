@@ -75,6 +75,10 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  # A VolumeRevert must name all PVCs of a workload, also of one that is scaled to zero.
+  - apiGroups: [apps]
+    resources: [statefulsets, deployments]
+    verbs: [list]
   # What these requests need beyond their own objects is in the ClusterRole cairn-undo.
   - apiGroups: [cairn.storage]
     resources: [volumereverts, volumeundeletes, volumeundeletes/status, workloadrollbacks, workloadrollbacks/status]

@@ -9,13 +9,14 @@ use serde_json::{Value, json};
 
 use super::history::{self, Doubt, Trail};
 use super::revisions::{self, Revision, images};
-use super::workload::{Workload, share_a_pod, volumes_of};
+use super::workload::Workload;
 use crate::context::Error;
 use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
 use crate::objects::name;
 use crate::undo::instants;
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts::{Group, Member, snapshot_names};
+use crate::undo::writers::{share_a_pod, volumes_of};
 use crate::volume::rollout;
 
 /// The annotations with the revision that the last rollback has undone, and the time that it went back to.

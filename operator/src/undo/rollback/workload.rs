@@ -9,6 +9,7 @@ use crate::crds::{WorkloadKind, WorkloadRollbackSpec};
 use crate::field_managers;
 use crate::objects::{Objects, has_ended, is_terminating, items, name, uid, uses};
 use crate::undo::request::{Pass, refusal};
+use crate::undo::writers::writes;
 use crate::volume::rollout::REVISION_LABELS;
 
 pub(super) struct Workload {
@@ -36,39 +37,6 @@ fn is_of(pod: &Value, revision: &str) -> bool {
     REVISION_LABELS
         .iter()
         .any(|label| pod["metadata"]["labels"][label] == revision)
-}
-
-/// The volumes of a pod template. A claim template takes the place of one of its name, which some manifests have as a placeholder.
-pub(super) fn volumes_of<'a>(workload: &'a Value, pod_template: &'a Value) -> impl Iterator<Item = &'a Value> {
-    let claim_templates: &[Value] = items(&workload["spec"]["volumeClaimTemplates"]);
-    items(&pod_template["spec"]["volumes"])
-        .iter()
-        .filter(|own| claim_templates.iter().all(|claim| own["name"] != name(claim)))
-}
-
-/// Whether the workload's pods write a PVC if they have this template.
-fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
-    let is_named = |volume: &Value| {
-        volume["persistentVolumeClaim"]["claimName"] == claim && volume["persistentVolumeClaim"]["readOnly"] != true
-    };
-    volumes_of(workload, pod_template).any(is_named) || ordinal(workload, claim).is_some()
-}
-
-/// The pod for which a claim template has made this PVC, if one has.
-fn ordinal(workload: &Value, claim: &str) -> Option<u32> {
-    let of = |template: &Value| -> Option<u32> {
-        claim
-            .strip_prefix(&format!("{}-{}-", name(template), name(workload)))?
-            .parse()
-            .ok()
-    };
-    items(&workload["spec"]["volumeClaimTemplates"]).iter().find_map(of)
-}
-
-/// Whether one pod has both of these PVCs of the workload. Every pod has those that the pod template names.
-pub(super) fn share_a_pod(workload: &Value, one: &str, other: &str) -> bool {
-    let ordinals: Option<(u32, u32)> = ordinal(workload, one).zip(ordinal(workload, other));
-    ordinals.is_none_or(|(one, other)| one == other)
 }
 
 impl Workload {
@@ -241,32 +209,5 @@ impl Workload {
         self.objects.patch(&self.object, patch).await?;
         pass.changed("scaled", "up");
         field_managers::release(&self.objects, name(&self.object)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_pvc_that_a_placeholder_names_is_not_the_workloads() {
-        let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-        let template: Value = json!({"spec": {"volumes": [volume("data"), volume("wal")]}});
-        let set: Value =
-            json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
-        assert_eq!(
-            ["data", "data-db-0", "wal"].map(|claim| writes(&set, &template, claim)),
-            [false, true, true]
-        );
-    }
-
-    #[test]
-    fn the_pvcs_of_different_ordinals_share_no_pod() {
-        let templates = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
-        let workload = json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": templates}});
-        assert_eq!(
-            ["wal-db-0", "shared", "wal-db-1", "data-db-1"].map(|other| share_a_pod(&workload, "data-db-0", other)),
-            [true, true, false, false]
-        );
     }
 }

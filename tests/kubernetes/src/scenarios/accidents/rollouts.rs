@@ -130,6 +130,9 @@ pub(super) fn both_claims(db: &mut Database<'_>) -> Result<()> {
             &format!("kubectl cairn snapshot delete {}/{claim}@apart --now", db.namespace),
         )?;
     }
+    db.create("VolumeRevert", &json!({"claim": "data-db-0", "snapshot": "noon"}))?;
+    db.until("get volumerevert it -o wide | grep 'RevertFailed.*also writes PVC wal'")?;
+    db.kubectl("delete volumerevert it")?;
     let spec: Value = json!({"claim": "data-db-0", "otherClaims": ["wal"], "snapshot": "noon"});
     db.create("VolumeRevert", &spec)?;
     db.until("get volumerevert it -o wide | grep 'uses a PVC'")?;

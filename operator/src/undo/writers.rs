@@ -1,0 +1,208 @@
+//! Finds the PVCs that one pod writes, and refuses a revert of only some of them.
+//!
+//! An application may order its writes across all PVCs of its pod. The pod is often gone when a revert is requested, so the templates of
+//! StatefulSets and Deployments count as well. A database operator that runs bare pods leaves no template. If nothing else writes a PVC,
+//! it therefore belongs with the other PVCs of its owner.
+
+use std::collections::BTreeSet;
+
+use cairn_client::Kind;
+use kube::Client;
+use serde_json::Value;
+
+use super::request::refusal;
+use crate::binding;
+use crate::context::Error;
+use crate::objects::{Objects, has_ended, items, name, text};
+
+/// The volumes of a pod template. A claim template takes the place of one of its name, which some manifests have as a placeholder.
+pub(super) fn volumes_of<'a>(workload: &'a Value, pod_template: &'a Value) -> impl Iterator<Item = &'a Value> {
+    let claim_templates: &[Value] = items(&workload["spec"]["volumeClaimTemplates"]);
+    items(&pod_template["spec"]["volumes"])
+        .iter()
+        .filter(|own| claim_templates.iter().all(|claim| own["name"] != name(claim)))
+}
+
+/// Whether the workload's pods write a PVC if they have this template.
+pub(super) fn writes(workload: &Value, pod_template: &Value, claim: &str) -> bool {
+    let is_named = |volume: &Value| {
+        volume["persistentVolumeClaim"]["claimName"] == claim && volume["persistentVolumeClaim"]["readOnly"] != true
+    };
+    volumes_of(workload, pod_template).any(is_named) || ordinal(workload, claim).is_some()
+}
+
+/// The pod for which a claim template has made this PVC, if one has.
+fn ordinal(workload: &Value, claim: &str) -> Option<u32> {
+    let of = |template: &Value| -> Option<u32> {
+        claim
+            .strip_prefix(&format!("{}-{}-", name(template), name(workload)))?
+            .parse()
+            .ok()
+    };
+    items(&workload["spec"]["volumeClaimTemplates"]).iter().find_map(of)
+}
+
+/// Whether one pod has both of these PVCs of the workload. Every pod has those that the pod template names.
+pub(super) fn share_a_pod(workload: &Value, one: &str, other: &str) -> bool {
+    let ordinals: Option<(u32, u32)> = ordinal(workload, one).zip(ordinal(workload, other));
+    ordinals.is_none_or(|(one, other)| one == other)
+}
+
+/// A pod is its own template.
+fn template_of(writer: &Value) -> &Value {
+    writer["spec"].get("template").unwrap_or(writer)
+}
+
+/// The custom resource that owns a PVC. A pod or a StatefulSet tells more precisely what belongs together.
+fn owner_of(claim: &Value) -> Option<&Value> {
+    items(&claim["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| !["v1", "apps/v1"].contains(&text(&owner["apiVersion"])))
+}
+
+/// Whether two PVCs may hold one application's data. `writers` are pods and workloads.
+fn belong_together(writers: &[Value], one: &Value, other: &Value) -> bool {
+    let is_written = |writer: &Value, claim: &Value| writes(writer, template_of(writer), name(claim));
+    let own: Vec<&Value> = writers.iter().filter(|writer| is_written(writer, one)).collect();
+    if own.is_empty() {
+        return owner_of(one)
+            .zip(owner_of(other))
+            .is_some_and(|(first, second)| first["uid"] == second["uid"]);
+    }
+    own.into_iter()
+        .any(|writer| is_written(writer, other) && share_a_pod(writer, name(one), name(other)))
+}
+
+/// Refuses to revert the PVCs `named` without the other Cairn PVCs that belong with them.
+pub(crate) async fn require_all(client: &Client, namespace: &str, named: &BTreeSet<&str>) -> Result<(), Error> {
+    let mut writers: Vec<Value> = Objects::pods(client, namespace)
+        .list_where(|pod| !has_ended(pod))
+        .await?;
+    for kind in ["StatefulSet", "Deployment"] {
+        writers.extend(Objects::new(client, "apps", kind, Some(namespace)).list().await?);
+    }
+    let claims: Vec<Value> = Objects::claims(client, namespace).list().await?;
+    let (reverted, others): (Vec<Value>, Vec<Value>) =
+        claims.into_iter().partition(|claim| named.contains(name(claim)));
+    let mut missing: Vec<&str> = Vec::new();
+    for other in &others {
+        if reverted.iter().any(|one| belong_together(&writers, one, other))
+            && binding::volume_of_claim(client, namespace, name(other))
+                .await?
+                .is_some()
+        {
+            missing.push(name(other));
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    // The condition of a revert of one PVC shows no remedy, so this is all one sentence.
+    let what: String = format!(
+        "the same workload also writes PVC {}, so a database on them may not recover: add these to otherClaims, or set allowDifferentInstants: true if they are independent",
+        missing.join(", ")
+    );
+    Err(refusal(Kind::Conflict, what, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fakes::{self, bound_claim};
+
+    #[test]
+    fn the_pvc_that_a_placeholder_names_is_not_the_workloads() {
+        let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let template: Value = json!({"spec": {"volumes": [volume("data"), volume("wal")]}});
+        let set: Value =
+            json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        assert_eq!(
+            ["data", "data-db-0", "wal"].map(|claim| writes(&set, &template, claim)),
+            [false, true, true]
+        );
+    }
+
+    #[test]
+    fn the_pvcs_of_different_ordinals_share_no_pod() {
+        let templates = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
+        let workload = json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": templates}});
+        assert_eq!(
+            ["wal-db-0", "shared", "wal-db-1", "data-db-1"].map(|other| share_a_pod(&workload, "data-db-0", other)),
+            [true, true, false, false]
+        );
+    }
+
+    fn object(version: &str, kind: &str, spec: &Value) -> Value {
+        json!({"apiVersion": version, "kind": kind, "metadata": {"name": "db", "namespace": "shop"}, "spec": spec})
+    }
+
+    fn pod_spec(claims: [&str; 2], is_read_only: bool) -> Value {
+        json!({"volumes": [
+            {"name": "a", "persistentVolumeClaim": {"claimName": claims[0]}},
+            {"name": "b", "persistentVolumeClaim": {"claimName": claims[1], "readOnly": is_read_only}},
+        ]})
+    }
+
+    /// Whether a revert is refused in a namespace with three Cairn PVCs of this owner, and one of another driver.
+    async fn is_refused(mut objects: Vec<Value>, owner: Option<&str>, named: &[&str]) -> bool {
+        for claim in ["data-db-0", "wal-db-0", "data-db-1"] {
+            let mut pair: [Value; 2] = bound_claim("shop", claim, claim);
+            if let Some(version) = owner {
+                pair[0]["metadata"]["ownerReferences"] =
+                    json!([{"apiVersion": version, "kind": "Owner", "name": "db", "uid": "1"}]);
+            }
+            objects.extend(pair);
+        }
+        objects.push(fakes::claim("shop", "foreign", "elsewhere"));
+        match require_all(&fakes::client(objects), "shop", &named.iter().copied().collect()).await {
+            Ok(()) => false,
+            Err(Error::Engine(_)) => true,
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_revert_must_name_all_cairn_pvcs_that_a_pod_writes() {
+        let both: [&str; 2] = ["data-db-0", "wal-db-0"];
+        let templates: [Value; 2] = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
+        for writer in [
+            object("v1", "Pod", &pod_spec(both, false)),
+            object(
+                "apps/v1",
+                "Deployment",
+                &json!({"template": {"spec": pod_spec(both, false)}}),
+            ),
+            object(
+                "apps/v1",
+                "StatefulSet",
+                &json!({"replicas": 0, "volumeClaimTemplates": templates}),
+            ),
+        ] {
+            assert!(is_refused(vec![writer.clone()], None, &both[..1]).await, "{writer}");
+            assert!(!is_refused(vec![writer.clone()], None, &both).await, "{writer}");
+        }
+        for spec in [pod_spec(both, true), pod_spec(["data-db-0", "foreign"], false)] {
+            assert!(
+                !is_refused(vec![object("v1", "Pod", &spec)], None, &both[..1]).await,
+                "{spec}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn pvcs_without_a_pod_belong_together_if_one_custom_resource_owns_them() {
+        for (owner, expected) in [
+            (Some("postgresql.cnpg.io/v1"), true),
+            (Some("apps/v1"), false),
+            (None, false),
+        ] {
+            assert_eq!(
+                is_refused(Vec::new(), owner, &["data-db-0"]).await,
+                expected,
+                "{owner:?}"
+            );
+        }
+    }
+}
