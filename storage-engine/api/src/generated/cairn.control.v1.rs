@@ -1291,6 +1291,9 @@ pub struct Volume {
     /// The nodes whose mount of this shared filesystem was ever fenced.
     #[prost(message, repeated, tag = "110")]
     pub mount_fences: ::prost::alloc::vec::Vec<MountFence>,
+    /// The nodes that may have a writable mount of this shared filesystem.
+    #[prost(string, repeated, tag = "115")]
+    pub mounted_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The portals of a multipath export.
     #[prost(message, repeated, tag = "111")]
     pub iscsi_portals: ::prost::alloc::vec::Vec<IscsiPortal>,
@@ -1393,9 +1396,13 @@ pub struct DeleteVolumeRequest {
     #[prost(bool, tag = "3")]
     pub now: bool,
     /// Fails the request with FAILED_PRECONDITION (NEEDS_FORCE) if the volume has a PVC and `force` is not set, or if the
-    /// deletion cannot be undone although neither `now` nor a retention of 0 asks for that.
+    /// deletion cannot be undone although neither `now` nor a retention of 0 asks for that. The engine that gets the
+    /// request sets this, unless it has `skip_loss_check` or the certificate of the operator or the CSI controller.
     #[prost(bool, tag = "4")]
     pub check_loss: bool,
+    /// For callers that act for Kubernetes, and know that no PVC needs the volume any more. See `check_loss`.
+    #[prost(bool, tag = "21")]
+    pub skip_loss_check: bool,
     /// If not 0, fails the request with ALREADY_EXISTS unless the volume of that name has this ID.
     #[prost(uint64, tag = "20")]
     pub volume_id: u64,
@@ -1510,6 +1517,23 @@ pub struct FenceMountRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FenceMountReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordMountRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// False once the node has unmounted the volume.
+    #[prost(bool, tag = "3")]
+    pub writable: bool,
+    /// Rises with each of the node's requests, so that a late one cannot remove the record of a newer mount.
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordMountReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmitMountRequest {
@@ -1749,6 +1773,10 @@ pub struct ReplaceDiskRequest {
     /// The replacement disk. Pass `old_disk_id` to cancel a replacement.
     #[prost(string, tag = "2")]
     pub new_disk_id: ::prost::alloc::string::String,
+    /// Allows two replicas of a volume on one node, if no other node has a disk. Otherwise that fails with
+    /// FAILED_PRECONDITION (NEEDS_FORCE).
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2764,6 +2792,10 @@ pub struct DiskActivity {
     /// The disk's lost blocks appear in `Volume.lost`. Earlier releases report only `lost_s_ago`.
     #[prost(bool, tag = "9")]
     pub lists_lost_blocks: bool,
+    /// Space that cannot be freed, because it shares segments with unreadable blocks that no other replica has. 0 unless
+    /// writes wait for space, or are about to.
+    #[prost(uint64, tag = "10")]
+    pub pinned_bytes: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4304,6 +4336,20 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Records whether a node has a writable mount of a shared filesystem. Idempotent. Fails with UNIMPLEMENTED while any
+        /// engine is of an earlier release.
+        pub fn record_mount(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordMountRequest>,
+        ) -> Reply<'_, super::RecordMountReply> {
+            fn call(
+                caller: &mut Caller,
+                request: tonic::Request<super::RecordMountRequest>,
+            ) -> Reply<'_, super::RecordMountReply> {
+                caller.unary("/cairn.control.v1.Control/RecordMount", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
         /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         pub fn export_volume(
@@ -5589,6 +5635,12 @@ pub mod control_server {
             &self,
             request: Request<super::AdmitMountRequest>,
         ) -> Result<Response<super::AdmitMountReply>, Status>;
+        /// Records whether a node has a writable mount of a shared filesystem. Idempotent. Fails with UNIMPLEMENTED while any
+        /// engine is of an earlier release.
+        async fn record_mount(
+            &self,
+            request: Request<super::RecordMountRequest>,
+        ) -> Result<Response<super::RecordMountReply>, Status>;
         /// Creates, replaces or removes a volume's iSCSI export. Idempotent. Fails with FAILED_PRECONDITION if no engine
         /// listens for iSCSI, a live client has the volume attached, or an existing export's `multipath` would change.
         async fn export_volume(
@@ -6324,6 +6376,14 @@ pub mod control_server {
                         call,
                         service,
                         |service, request| service.admit_mount(request),
+                    )
+            }
+            "/cairn.control.v1.Control/RecordMount" => {
+                limits
+                    .unary(
+                        call,
+                        service,
+                        |service, request| service.record_mount(request),
                     )
             }
             "/cairn.control.v1.Control/ExportVolume" => {

@@ -430,7 +430,7 @@ pub mod maintenance {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Placement {
-    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub kind: ::core::option::Option<placement::Kind>,
 }
 /// Nested message and enum types in `Placement`.
@@ -461,6 +461,9 @@ pub mod placement {
         /// nobody goes
         #[prost(message, tag = "11")]
         Regrow(super::SetReplicas),
+        /// version 14 of the rules
+        #[prost(message, tag = "12")]
+        OptionalMove(super::MoveReplica),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -700,6 +703,9 @@ pub struct Swap {
     pub joining: ::core::option::Option<MetaMember>,
     #[prost(uint32, tag = "3")]
     pub step: u32,
+    /// version 14 of the rules
+    #[prost(bool, tag = "4")]
+    pub is_optional: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Succession {
@@ -775,7 +781,7 @@ pub struct Volume {
     /// if it is not the default
     #[prost(message, optional, tag = "90")]
     pub policy: ::core::option::Option<Policy>,
-    /// if it was ever shared or exported, or had a mount fenced
+    /// if it was ever shared or exported, or mounted as a shared filesystem
     #[prost(message, optional, tag = "91")]
     pub sharing: ::core::option::Option<Sharing>,
     #[prost(message, optional, tag = "92")]
@@ -805,6 +811,9 @@ pub struct Sharing {
     pub had_naa6: bool,
     #[prost(message, repeated, tag = "9")]
     pub readers: ::prost::alloc::vec::Vec<Sharer>,
+    /// version 14 of the rules
+    #[prost(message, repeated, tag = "10")]
+    pub mounts: ::prost::alloc::vec::Vec<Sharer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MountFence {
@@ -862,7 +871,7 @@ pub struct Share {
     pub group: u64,
     #[prost(message, optional, tag = "2")]
     pub client: ::core::option::Option<Sharer>,
-    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub kind: ::core::option::Option<share::Kind>,
 }
 /// Nested message and enum types in `Share`.
@@ -888,6 +897,9 @@ pub mod share {
         MovePortal(super::Portal),
         #[prost(bool, tag = "11")]
         Read(bool),
+        /// whether the client can write
+        #[prost(bool, tag = "12")]
+        RecordMount(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
