@@ -74,11 +74,15 @@ fn is_frozen(cluster: &Cluster, name: &str) -> Result<bool> {
 
 /// If it does not, the filesystem must pass its check as it is.
 fn needs_replay(cluster: &Cluster, name: &str) -> Result<bool> {
+    export_needs_replay(cluster, &format!("data@{name}"))
+}
+
+fn export_needs_replay(cluster: &Cluster, export: &str) -> Result<bool> {
     const INCOMPATIBLE_FEATURES: usize = 1024 + 0x60;
     const NEEDS_RECOVERY: u8 = 4;
     let image: PathBuf = cluster.dir().join("image");
     let uri: String = format!(
-        "nbd+unix:///data@{name}?socket={}",
+        "nbd+unix:///{export}?socket={}",
         cluster.engines[1].config.socket.display()
     );
     wait::until("the snapshot is copied", TIMEOUT, || {
@@ -264,5 +268,24 @@ fn a_class_can_require_the_freeze_and_groups_are_frozen_too() -> Result<()> {
         })?;
         ensure!(!needs_replay(cluster, &format!("g{attempts}"))?);
         Ok(())
+    })
+}
+
+#[test]
+fn a_clone_has_the_files_that_were_not_flushed() -> Result<()> {
+    with_pod("ext4", 64 << 20, |cluster, pod| {
+        let mut attempts: u32 = 0;
+        // A freeze is only preferred, and a slow machine may miss one.
+        wait::until("a clone is of the frozen filesystem", TIMEOUT, || {
+            attempts += 1;
+            let name: String = format!("copy-{attempts}");
+            fs::write(pod.path().join(&name), "closed")?;
+            cluster.json(&["volume", "clone", "data", &name])?;
+            ensure!(!export_needs_replay(cluster, &name)?, "{name} needs its journal");
+            let read: Tool = Tool::new(cairn_tests::command::system("debugfs")).args(["-R", &format!("cat /{name}")]);
+            let found: String = read.arg(cluster.dir().join("image")).ok()?.stdout;
+            ensure!(found == "closed", "{name} has {found:?}");
+            Ok(())
+        })
     })
 }

@@ -30,7 +30,7 @@ use super::admission::{self, Trial, Turn};
 use super::encryption::{self, DataKey};
 use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, hung, moves, overcommit, points, restore, terms};
+use super::{clones, freeze, hung, moves, overcommit, points, restore, terms};
 use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
@@ -73,11 +73,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         Creation::New(mut volume) => {
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
             let policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
-            let _admitted = admit_size(engine, &volume, request.actor()).await?;
-            let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
-                requests::marked(volume.command(key, policy.as_ref()), id)
-            })
-            .await?;
+            let group: GroupId = Box::pin(record(engine, &volume, policy.as_ref(), id, request.actor())).await?;
             if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
                 compat::record_placement(engine, group, &volume.pool, volume.replicas, request.restore_bytes).await?;
             }
@@ -124,6 +120,46 @@ async fn plan_any<'a>(
     }
 }
 
+/// Commits a new volume. A clone's caller has the turn, so clones of one filesystem freeze it one after the other.
+async fn record(
+    engine: &Arc<Engine>,
+    volume: &NewVolume,
+    policy: Option<&VolumePolicy>,
+    id: Option<RequestId>,
+    actor: api::Actor,
+) -> Result<GroupId, Status> {
+    let create = Box::pin(async {
+        let _admitted = admit_size(engine, volume, actor).await?;
+        commit(engine, &volume.name, volume.key.as_ref(), |key| {
+            requests::marked(volume.command(key, policy), id)
+        })
+        .await
+    });
+    let Some(source) = freeze::mounted_source(engine, volume.source.as_ref()).await else {
+        return create.await;
+    };
+    // Kubernetes repeats a refused request for ever, which must not stop the source's writers each time.
+    let catalogue: Arc<Catalogue> = engine.meta.view();
+    try_out(engine, &catalogue, volume, policy, actor).await?;
+    freeze::around_clone(engine, source, create).await
+}
+
+/// Refuses a volume as its creation would on this catalogue, and changes nothing.
+async fn try_out(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &NewVolume,
+    policy: Option<&VolumePolicy>,
+    actor: api::Actor,
+) -> Result<(), Status> {
+    drop(admit_size(engine, volume, actor).await?);
+    let key: Option<PlannedEncryption> = match &volume.key {
+        Some(key) => Some(wrap_for_next(engine, catalogue, key).await?),
+        None => None,
+    };
+    Trial::new(catalogue).run(&volume.command(key, policy)).map(drop)
+}
+
 /// Admits a volume under the overcommit limit. The caller keeps the result until the volume is in the catalogue.
 async fn admit_size<'a>(
     engine: &'a Arc<Engine>,
@@ -152,12 +188,7 @@ async fn keep_source(
     turn.catalogue = points::as_if_kept(engine, &turn.catalogue, &point)?.into();
     if let Creation::New(volume) = clones::plan(engine, &turn, request).await? {
         let policy: Option<VolumePolicy> = policy(engine, &volume, terms, spec, 0).await?;
-        drop(admit_size(engine, &volume, request.actor()).await?);
-        let key: Option<PlannedEncryption> = match &volume.key {
-            Some(key) => Some(wrap_for_next(engine, &turn.catalogue, key).await?),
-            None => None,
-        };
-        Trial::new(&turn.catalogue).run(&volume.command(key, policy.as_ref()))?;
+        try_out(engine, &turn.catalogue, &volume, policy.as_ref(), request.actor()).await?;
     }
     drop(turn);
     points::keep(engine, point).await.map(drop)

@@ -1,7 +1,9 @@
-//! Freezes filesystems around the creation of snapshots (`docs/internals/snapshots.md`).
+//! Freezes filesystems around the creation of snapshots and clones (`docs/internals/snapshots.md`).
 //!
 //! A snapshot is marked as frozen only if it did not exist once the freeze had begun, was complete before the thaw was requested, the
 //! node confirms that the freeze lasted until that request, and the attachment is the same. No clocks are compared.
+//!
+//! A clone of a volume's present content stands on a hidden snapshot. That is frozen where possible, and never marked: nobody can see it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,17 +13,17 @@ use std::time::Duration;
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::freeze::ANSWER_TIME_MAX;
-use cairn_api::ids::SnapshotId;
+use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::limits::check_snapshot_name;
-use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, UndoCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, Source, UndoCommand, VolumeRecord};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::snapshots;
 use super::tenants::admit_snapshots;
+use super::{clones, snapshots};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, requests, volume_state};
@@ -33,9 +35,11 @@ use crate::tasks::SpawnBoxed as _;
 
 /// Longer than the other engine waits, so that its reason arrives.
 const TIMEOUT: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
+/// The pause between two checks of whether a clone's snapshot is taken. Writers wait meanwhile.
+const PAUSE: Duration = Duration::from_millis(5);
 
 /// A volume and the node that has mounted it.
-struct Mounted {
+pub(super) struct Mounted {
     volume: VolumeRecord,
     node: NodeRecord,
     client: ClientId,
@@ -108,6 +112,43 @@ pub(super) async fn group_snapshot(
     Ok(api::ListSnapshotsReply {
         snapshots: around(engine, &request.volumes, &request.name, request.freeze(), take).await?,
     })
+}
+
+/// The source of a clone, if its present content is cloned and a node has mounted it.
+pub(super) async fn mounted_source(engine: &Arc<Engine>, source: Option<&Source>) -> Option<Mounted> {
+    let source: &Source = source.filter(|own| own.backup.is_none() && own.snapshot.is_none())?;
+    let volume: VolumeRecord = engine.meta.view().volumes.get(&source.group)?.clone();
+    locate(Arc::clone(engine), volume).await.ok()
+}
+
+/// Keeps the source frozen from before `create` records the clone until the clone's snapshot is taken.
+pub(super) async fn around_clone(
+    engine: &Arc<Engine>,
+    source: Mounted,
+    create: impl Future<Output = Result<GroupId, Status>>,
+) -> Result<GroupId, Status> {
+    let is_frozen: bool = ask(engine, &source, false).await.is_ok();
+    let created: Result<GroupId, Status> = create.await;
+    if is_frozen {
+        if let Ok(clone) = &created {
+            engine.signals.wake();
+            let _ = timeout(FREEZE_TIME_MAX, until_taken(engine, *clone)).await;
+        }
+        let _ = ask(engine, &source, true).await;
+    }
+    created
+}
+
+async fn until_taken(engine: &Engine, clone: GroupId) {
+    let is_pending = || {
+        let view: Arc<Catalogue> = engine.meta.view();
+        view.volumes
+            .get(&clone)
+            .is_some_and(|own| !clones::is_there(&view, own))
+    };
+    while is_pending() {
+        sleep(PAUSE).await;
+    }
 }
 
 async fn around(
