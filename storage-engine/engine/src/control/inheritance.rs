@@ -3,7 +3,7 @@
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
 use cairn_api::spec::{PLACEMENTS, Setting, VolumeSpec};
-use cairn_catalogue::names::pool_or_default;
+use cairn_catalogue::names::{DEFAULT_POOL, pool_or_default};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::placement::{self, PlacementRequest};
 use cairn_catalogue::{Catalogue, NodeRecord, Terms, VolumeRecord};
@@ -49,7 +49,10 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         .or_else(|| catalogue.volume_or_kept(&request.source_volume));
     let all: VolumeSpec = match base {
         Some(base) => named.clone().or(&inherited_by_clone(&catalogue, base)),
-        None => with_what_fits(&engine.config, &catalogue, named.clone(), &inherited),
+        None => {
+            let spec: VolumeSpec = with_pool(&catalogue, named.clone(), &inherited)?;
+            with_what_fits(&engine.config, &catalogue, spec, &inherited)
+        }
     };
     let fields: api::CreateVolumeRequest = all.creation(&request.name, &VolumeSpec::default());
     let was: api::CreateVolumeRequest = std::mem::take(request);
@@ -69,6 +72,30 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
     Ok(Resolved { named, all })
 }
 
+/// Adds the inherited pool, or refuses. Pools keep tenants and kinds of disks apart, so no other one is chosen for the user. Only a
+/// cluster that has no pool but the default one keeps nothing apart, and leaves nothing to choose.
+fn with_pool(catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec) -> Result<VolumeSpec, Status> {
+    let pools: Vec<&str> = Vec::from_iter(catalogue.pools());
+    let pool: String = pool_or_default(inherited.pool.clone().unwrap_or_default());
+    if spec.pool.is_some() || pool == DEFAULT_POOL || pools.iter().all(|own| *own == DEFAULT_POOL) {
+        return Ok(spec);
+    }
+    let wish: PlacementRequest<'_> = PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool);
+    if placement::place(catalogue, &all_up(catalogue), &wish).is_err() {
+        let lack: &str = if pools.contains(&pool.as_str()) {
+            "has too few nodes in this cluster"
+        } else {
+            "this cluster does not have"
+        };
+        return Err(Status::failed_precondition(format!(
+            "the original is in pool '{pool}', which {lack}: add disks to it, or choose a pool with --pool (pool in a VolumeCopy). The pools are: {}",
+            pools.join(", ")
+        )));
+    }
+    spec.pool = Some(pool);
+    Ok(spec)
+}
+
 /// Adds each inherited setting that the cluster could honour if all its nodes were up. An outage must not cost a volume its placement.
 fn with_what_fits(config: &Config, catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec) -> VolumeSpec {
     for names in PLACEMENTS {
@@ -82,15 +109,19 @@ fn with_what_fits(config: &Config, catalogue: &Catalogue, mut spec: VolumeSpec, 
     spec
 }
 
-fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
+/// The cluster as it would be with all its nodes up and its disks empty.
+fn all_up(catalogue: &Catalogue) -> Observation {
     let empty = |node: &NodeRecord| NodeReport {
         node: node.id,
         disks: Ok(node.disks.iter().map(|disk| (disk.id, disk.size_bytes)).collect()),
     };
-    let ideal: Observation = Observation {
+    Observation {
         nodes: catalogue.present_nodes().map(empty).collect(),
         ..Observation::default()
-    };
+    }
+}
+
+fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
     let (wanted, pool): (Terms, String) = (
         convert::terms(Some(&spec.terms())),
         pool_or_default(spec.pool.clone().unwrap_or_default()),
@@ -100,7 +131,7 @@ fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
         is_strict: spec.spread == Some(true),
         ..PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool)
     };
-    placement::place(catalogue, &ideal, &wish).is_ok()
+    placement::place(catalogue, &all_up(catalogue), &wish).is_ok()
         && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
 }
 
@@ -124,4 +155,39 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
         "volume '{}' exists and differs: it does not have {differences} (`cairn volume set` changes settings)",
         volume.name
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::samples::{node, sample};
+
+    use super::*;
+
+    #[test]
+    fn a_pool_is_kept_or_refused_unless_the_cluster_has_only_the_default_one() {
+        let chosen = |catalogue: &Catalogue, named: Option<&str>, original: &str, replicas: u32| {
+            let spec = |pool: Option<&str>| VolumeSpec {
+                pool: pool.map(str::to_owned),
+                replicas: Some(replicas),
+                ..VolumeSpec::default()
+            };
+            with_pool(catalogue, spec(named), &spec(Some(original)))
+                .map(|own| pool_or_default(own.pool.unwrap_or_default()))
+                .map_err(|status| status.message().to_owned())
+        };
+        let mut catalogue: Catalogue = sample(4);
+        assert_eq!(chosen(&catalogue, None, "shop", 3).unwrap(), DEFAULT_POOL);
+
+        let assign = |own: &mut NodeRecord| "shop".clone_into(&mut own.disks[0].pool);
+        catalogue.nodes.update(node(4), assign).unwrap();
+        assert_eq!(chosen(&catalogue, None, "shop", 1).unwrap(), "shop");
+        for (original, lack) in [("shop", "too few nodes"), ("bank", "does not have")] {
+            let refusal: String = chosen(&catalogue, None, original, 3).unwrap_err();
+            assert!(refusal.contains(lack) && refusal.contains("--pool"), "{refusal}");
+            assert_eq!(
+                chosen(&catalogue, Some(DEFAULT_POOL), original, 3).unwrap(),
+                DEFAULT_POOL
+            );
+        }
+    }
 }

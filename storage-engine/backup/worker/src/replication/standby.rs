@@ -22,7 +22,7 @@ use crate::{compat, settings};
 /// Where new standby volumes go.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// `None` for the primary's pool if this cluster has it, and otherwise the default one.
+    /// `None` for the primary's pool, or the default one if this cluster has no other.
     pub pool: Option<String>,
     /// `None` for the primary's count.
     pub replicas: Option<u32>,
