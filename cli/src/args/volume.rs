@@ -393,6 +393,9 @@ pub struct ExportArgs {
     /// Offer a path through several engines, with ALUA, instead of redirecting logins to one
     #[arg(long, requires = "iscsi")]
     pub multipath: bool,
+    /// Export a written volume with 512-byte sectors although its sector size is 4096; a partition table that was made for 4096 is then not found
+    #[arg(long, requires = "iscsi")]
+    pub ignore_sector_size: bool,
 }
 
 /// Arguments of `cairn volume attach`.

@@ -69,6 +69,7 @@ pub(crate) async fn export(context: &Context, args: &ExportArgs) -> Result<(), C
         mutual_chap: mutual_chap.flatten(),
         multipath: args.multipath,
         keep: true,
+        ignore_sector_size: args.ignore_sector_size,
     };
     send(context, "export", &request).await
 }

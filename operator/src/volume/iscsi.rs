@@ -37,6 +37,7 @@ pub(super) async fn apply(
         remove: !spec.enabled,
         initiators: spec.initiators.clone(),
         multipath: spec.multipath,
+        ignore_sector_size: spec.ignore_sector_size,
         ..ExportVolumeRequest::default()
     };
     let mut applied: String = String::new();

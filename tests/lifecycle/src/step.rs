@@ -78,7 +78,7 @@ operations! {
     ProtectPoints    2 "volume protect {volume} --points on|off"
     Attach           1 "volume attach {volume} --client client"
     Detach           2 "volume detach {volume} --force"
-    Export           1 "volume export {volume} --iscsi"
+    Export           1 "volume export {volume} --iscsi --ignore-sector-size"
     Unexport         2 "volume unexport {volume}"
     Snapshot         3 "snapshot create {volume} --name {snapshot} |--keep-existing"
     DeleteSnapshot   3 "snapshot delete {volume}@{snapshot}"

@@ -104,3 +104,27 @@ fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<
         Ok(())
     })
 }
+
+#[test]
+fn data_for_larger_sectors_is_first_exported_only_with_a_flag() -> Result<()> {
+    with_portals("127.0.0.1", |cluster| {
+        cluster.create_volume("disk", 4 << 20)?;
+        let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "disk")?;
+        client.write(4096, &[1; 4096])?;
+        client.disconnect()?;
+        let args: [&str; 4] = ["volume", "export", "disk", "--iscsi"];
+        let refused: Ran = cluster.cairn().args(args).run()?;
+        ensure!(
+            refused.code != Some(0) && refused.stderr.contains("--ignore-sector-size"),
+            "{refused:?}"
+        );
+        ensure!(cluster.volume("disk")?["iscsi_target"].is_null());
+
+        cairn_tests::wait::until("its writer has left", std::time::Duration::from_secs(60), || {
+            cluster.cairn().args(args).arg("--ignore-sector-size").ok()
+        })?;
+        cluster.json(&args)?;
+        cluster.json(&["volume", "unexport", "disk"])?;
+        cluster.json(&args).map(drop)
+    })
+}
