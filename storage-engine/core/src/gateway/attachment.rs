@@ -8,7 +8,8 @@
 //! committed entry ([`AttachmentChange`]), and its gateway only ever *renews* that attachment. Once the volume is handed to the next generation
 //! or to another holder, no write that the old one left in any socket can take effect. No generation is handed out twice, so no later
 //! request can make it the holder again. The gateway does not detach when a named client disconnects, so that it can reconnect. If it
-//! does not, it counts as gone after the holder timeout.
+//! does not, it counts as gone after the holder timeout: the control plane then attaches another client, or detaches it, without
+//! force. An anonymous client's write never displaces it, because nobody has decided that.
 //!
 //! # Forced detach
 //! The leader notifies the former holder's gateway at once, so that it fences the clients connected at that moment and no later ones.

@@ -132,6 +132,8 @@ impl Group {
 
     /// Why the volume may not pass to `holder`, if so. A client that named itself and holds the volume gives way to itself in a later
     /// generation, alive or not, and never to an earlier one. What was granted already is granted again: its reply was lost.
+    ///
+    /// Once it is silent, an attach or a detach displaces it, but never the write of a client without a name.
     fn refuse_attachment(
         &self,
         context: &DiskContext,
@@ -145,6 +147,7 @@ impl Group {
             (Some(present), Some(asking)) => (present.precedes(asking), asking.precedes(present)),
             _ => (false, false),
         };
+        let is_reserved: bool = present.is_some() && asking.is_none() && !holder.is_nil();
         let fenced = BlockError::Fenced {
             current: self.attachment.epoch.get(),
         };
@@ -164,7 +167,7 @@ impl Group {
             _ if is_own || gives_way => None,
             AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
             AttachMode::Take if is_outdated => Some(fenced),
-            AttachMode::Take if !self.attachment.holder.is_nil() && self.is_holder_alive(context) => {
+            AttachMode::Take if is_reserved || (!self.attachment.holder.is_nil() && self.is_holder_alive(context)) => {
                 Some(BlockError::Busy {
                     holder: self.attachment.holder.to_string(),
                 })

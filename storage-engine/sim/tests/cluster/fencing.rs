@@ -515,3 +515,35 @@ fn an_unnamed_client_does_not_write_beside_a_named_one() {
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(who)).is_ok());
     assert_eq!(cluster.call(0, unnamed, write(0, 3)), Ok(BlockReply::Done));
 }
+
+#[test]
+fn a_named_client_that_is_not_connected_loses_its_volume_to_no_unnamed_write() {
+    let (mut cluster, spec) = cluster(560);
+    let who = client("node-1", 1);
+    assert!(hand(&mut cluster, 0, &spec, AttachmentChange::take(who, false)).is_ok());
+    cluster.run(Duration::from_secs(20));
+    for node in [0, 1] {
+        let unnamed = cluster.open(node, &spec);
+        assert!(is_fenced(&cluster.call(node, unnamed, write(0, 1))));
+        cluster.close(node, unnamed);
+    }
+    let named = connect(&mut cluster, 0, &spec, who).unwrap();
+    assert_eq!(cluster.call(0, named, write(0, 2)), Ok(BlockReply::Done));
+    cluster.close(0, named);
+
+    // A failover needs no force.
+    cluster.run(Duration::from_secs(20));
+    assert!(
+        hand(
+            &mut cluster,
+            1,
+            &spec,
+            AttachmentChange::take(client("node-2", 1), false)
+        )
+        .is_ok()
+    );
+    cluster.run(Duration::from_secs(20));
+    assert!(hand(&mut cluster, 2, &spec, AttachmentChange::detach(false)).is_ok());
+    let unnamed = cluster.open(2, &spec);
+    assert_eq!(cluster.call(2, unnamed, write(0, 3)), Ok(BlockReply::Done));
+}

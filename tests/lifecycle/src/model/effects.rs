@@ -82,11 +82,11 @@ impl Model {
         Some(())
     }
 
-    /// The named client never connects, so after a while another one may have its volume.
+    /// The named client never connects, so after a while an export may have its volume. A write without a name may not.
     fn take_over(&mut self, step: &Step) {
         if let Some(volume) = self.at_mut(step.site).volumes.get_mut(step.volume)
             && volume.holder == Holder::Client
-            && matches!(step.operation, Write | Trim | Export)
+            && step.operation == Export
         {
             volume.holder = Holder::Nobody;
         }
